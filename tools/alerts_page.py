@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from .reference import MANUAL, REFERENCE, linked
+from .reference import MANUAL, REFERENCE, rebase_links
 
 PAGE = REFERENCE / "alerts.md"
 RULES = MANUAL.parent / "charts" / "etcd-dr" / "files" / "alerts.yaml"
@@ -31,8 +31,8 @@ values under `metrics.prometheusRule`. The PromQL expressions are in the chart's
 """
 
 
-def page() -> str:
-    return linked(_INTRODUCTION + "".join(_rows()))
+def render_page() -> str:
+    return rebase_links(_INTRODUCTION + "".join(_rows()))
 
 
 def _rows() -> Iterator[str]:
@@ -48,4 +48,4 @@ def _rows() -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    PAGE.write_text(page(), encoding="utf-8")
+    PAGE.write_text(render_page(), encoding="utf-8")

@@ -32,19 +32,19 @@ import zstandard
 
 from etcd_dr import __version__
 
-from .container_image import ARCHITECTURE, SAME_TIME
-from .movable_python import copy_python
+from .container_image import ARCHITECTURE, DEFAULT_MTIME
 from .packed_etcd import gather_etcd
-from .process import NotServed, run, say
+from .process import ToolError, log, run
+from .relocatable_python import copy_python
 
 NAME = f"etcd-dr-{__version__}"
 _PROJECT = Path(__file__).resolve().parents[1]
 _SCRIPT = _PROJECT / "deploy" / "image" / "python-tree.sh"
-_PARTS = _PROJECT / "deploy" / "archive"
+_STATIC_FILES = _PROJECT / "deploy" / "archive"
 # pip calls the `_manylinux` module to select compatible wheels (PEP 600). glibc 2.28 is the version in RHEL 8, and the
 # oldest version for which numpy has wheels.
-_PREFER_OLD = "def manylinux_compatible(major, minor, arch):\n    return (major, minor) <= (2, 28)\n"
-_LINKED_WITH = re.compile(rb"\0GLIBC_(\d+)\.(\d+)(?=[.\0])")
+_MANYLINUX_MODULE = "def manylinux_compatible(major, minor, arch):\n    return (major, minor) <= (2, 28)\n"
+_GLIBC_SYMBOL_VERSION = re.compile(rb"\0GLIBC_(\d+)\.(\d+)(?=[.\0])")
 
 
 def main() -> int:
@@ -61,9 +61,9 @@ def main() -> int:
     parser.add_argument("--glibc", metavar="2.28", help="fail if the archive requires a newer glibc version")
     options = parser.parse_args()
     try:
-        build(options.dist, os.environ, etcd=options.etcd, newest_glibc=options.glibc)
-    except NotServed as error:
-        say(f"cannot build the archive: {error}")
+        build(options.dist, os.environ, etcd=options.etcd, max_glibc=options.glibc)
+    except ToolError as error:
+        log(f"cannot build the archive: {error}")
         return 1
     return 0
 
@@ -73,7 +73,7 @@ def build(
     environ: Mapping[str, str],
     *,
     etcd: Path | None = None,
-    newest_glibc: str | None = None,
+    max_glibc: str | None = None,
     level: int = 12,
 ) -> Path:
     """Build the archive in `dist` and return its path. The build takes several minutes.
@@ -86,23 +86,29 @@ def build(
     target = dist / f"{NAME}-linux-{ARCHITECTURE}.tar.zst"
     with tempfile.TemporaryDirectory(prefix=".archive-", dir=dist) as scratch:
         root = Path(scratch) / NAME
-        _lay_out(root, Path(scratch), environ, etcd=etcd)
-        python_glibc = glibc_of(root / "python")
-        etcd_glibc = glibc_of(root / "etcd")
-        if newest_glibc and python_glibc > _version(newest_glibc):
-            raise NotServed(f"the archive requires glibc {_written(python_glibc)}, but the maximum is {newest_glibc}")
-        readme = (_PARTS / "README").read_text()
-        substitutions = {"NAME": NAME, "GLIBC": _written(python_glibc), "GLIBC_OF_ETCD": _written(etcd_glibc)}
+        _build_tree(root, Path(scratch), environ, etcd=etcd)
+        python_glibc = required_glibc(root / "python")
+        etcd_glibc = required_glibc(root / "etcd")
+        if max_glibc and python_glibc > _parse_version(max_glibc):
+            raise ToolError(
+                f"the archive requires glibc {_format_version(python_glibc)}, but the maximum is {max_glibc}"
+            )
+        readme = (_STATIC_FILES / "README").read_text()
+        substitutions = {
+            "NAME": NAME,
+            "GLIBC": _format_version(python_glibc),
+            "GLIBC_OF_ETCD": _format_version(etcd_glibc),
+        }
         (root / "README").write_text(re.sub("@([A-Z_]+)@", lambda match: substitutions[match[1]], readme))
         packed = _pack(
-            root, Path(scratch) / target.name, level=level, time=int(environ.get("SOURCE_DATE_EPOCH", SAME_TIME))
+            root, Path(scratch) / target.name, level=level, mtime=int(environ.get("SOURCE_DATE_EPOCH", DEFAULT_MTIME))
         )
         packed.replace(target)
-    say(f"{target}: {target.stat().st_size / 1e6:.0f} MB, for glibc {_written(python_glibc)} or newer")
+    log(f"{target}: {target.stat().st_size / 1e6:.0f} MB, for glibc {_format_version(python_glibc)} or newer")
     return target
 
 
-def glibc_of(directory: Path) -> tuple[int, int]:
+def required_glibc(directory: Path) -> tuple[int, int]:
     """Return the highest glibc version that any ELF file in the directory requires."""
     versions = []
     for path in directory.rglob("*"):
@@ -110,15 +116,21 @@ def glibc_of(directory: Path) -> tuple[int, int]:
             continue
         content = path.read_bytes()
         if content.startswith(b"\x7fELF"):
-            versions += [(int(major), int(minor)) for major, minor in _LINKED_WITH.findall(content)]
+            versions += [(int(major), int(minor)) for major, minor in _GLIBC_SYMBOL_VERSION.findall(content)]
     return max(versions, default=(2, 0))
 
 
-def lay_out_python(target: Path, scratch: Path, environ: Mapping[str, str]) -> None:
+def build_python_tree(target: Path, scratch: Path, environ: Mapping[str, str]) -> None:
     """Create a relocatable Python installation with etcd-dr and its dependencies."""
     python = environ.get("PYTHON") or sys.executable
-    (scratch / "_manylinux.py").write_text(_PREFER_OLD)
-    run("sh", _SCRIPT, scratch / "tree", env={**environ, "PYTHON": python, "PYTHONPATH": str(scratch)}, seconds=1800)
+    (scratch / "_manylinux.py").write_text(_MANYLINUX_MODULE)
+    run(
+        "sh",
+        _SCRIPT,
+        scratch / "tree",
+        env={**environ, "PYTHON": python, "PYTHONPATH": str(scratch)},
+        timeout_seconds=1800,
+    )
     [packages] = (scratch / "tree").glob("lib/python*/site-packages")
     # Console scripts contain the build path and are not shipped, so remove their entries from the metadata.
     for record in packages.glob("*.dist-info/RECORD"):
@@ -127,20 +139,20 @@ def lay_out_python(target: Path, scratch: Path, environ: Mapping[str, str]) -> N
     copy_python(python, target, packages=packages)
 
 
-def _lay_out(root: Path, scratch: Path, environ: Mapping[str, str], *, etcd: Path | None) -> None:
-    gather_etcd(root / "etcd", environ, given=etcd)
-    lay_out_python(root / "python", scratch, environ)
+def _build_tree(root: Path, scratch: Path, environ: Mapping[str, str], *, etcd: Path | None) -> None:
+    gather_etcd(root / "etcd", environ, source_dir=etcd)
+    build_python_tree(root / "python", scratch, environ)
     (root / "bin").mkdir()
     for name in ("etcd-dr", "kubectl-etcd_dr"):
-        shutil.copy(_PARTS / "etcd-dr", root / "bin" / name)
+        shutil.copy(_STATIC_FILES / "etcd-dr", root / "bin" / name)
     shutil.copy(_PROJECT / "LICENSE", root)
 
 
-def _pack(root: Path, target: Path, *, level: int, time: int) -> Path:
+def _pack(root: Path, target: Path, *, level: int, mtime: int) -> Path:
     def normalize_metadata(member: tarfile.TarInfo) -> tarfile.TarInfo:
         member.uid = member.gid = 0
         member.uname = member.gname = "root"
-        member.mtime = time
+        member.mtime = mtime
         member.mode = 0o755 if member.isdir() or member.mode & 0o100 else 0o644
         return member
 
@@ -156,11 +168,11 @@ def _pack(root: Path, target: Path, *, level: int, time: int) -> Path:
     return target
 
 
-def _version(text: str) -> tuple[int, ...]:
+def _parse_version(text: str) -> tuple[int, ...]:
     return tuple(map(int, text.split(".")))
 
 
-def _written(version: tuple[int, int]) -> str:
+def _format_version(version: tuple[int, int]) -> str:
     return ".".join(map(str, version))
 
 

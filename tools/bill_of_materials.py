@@ -27,10 +27,10 @@ from packageurl import PackageURL
 
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
 
-from .place import ETCD_PROGRAMS
+from .install_directory import ETCD_PROGRAMS
 from .process import run
 
-_STATED = {
+_EMBEDDED_VERSIONS = {
     "python": (r"python3(\.\d+)?|libpython3.*\.so.*", rb"\0(3\.\d+\.\d+)\0"),
     "openssl": (r"libcrypto.*\.so.*", rb"\0OpenSSL (\d\.\d+\.\d+\w*)"),
 }
@@ -38,7 +38,7 @@ _STATED = {
 _SOURCE = "https://github.com/etcd-dr/etcd-dr"
 
 
-def write_bill(archive: Path, target: Path, *, version: str, commit: str, committed_at: int) -> None:
+def write_sbom(archive: Path, target: Path, *, version: str, commit: str, committed_at: int) -> None:
     """Write the SBOM of a `.tar.zst` archive. Raises ToolError if Go is missing or cannot read a binary."""
     application = _component("github", "etcd-dr/etcd-dr", f"v{version}", kind=ComponentType.APPLICATION)
     application.version = version
@@ -51,7 +51,7 @@ def write_bill(archive: Path, target: Path, *, version: str, commit: str, commit
     components: dict[str, Component] = {}
     dependency_graph: dict[str, set[str]] = {}
     with tempfile.TemporaryDirectory(dir=target.parent) as scratch:
-        for component, dependencies in _parts(archive, Path(scratch)):
+        for component, dependencies in _scan_components(archive, Path(scratch)):
             components |= {str(entry.purl): entry for entry in (component, *dependencies)}
             dependency_graph.setdefault(str(component.purl), set()).update(str(entry.purl) for entry in dependencies)
     bom.components.update(components.values())
@@ -61,32 +61,34 @@ def write_bill(archive: Path, target: Path, *, version: str, commit: str, commit
     target.write_text(JsonV1Dot6(bom).output_as_string(indent=2) + "\n", encoding="utf-8")
 
 
-def _parts(archive: Path, scratch: Path) -> Iterator[tuple[Component, list[Component]]]:
+def _scan_components(archive: Path, scratch: Path) -> Iterator[tuple[Component, list[Component]]]:
     """Yield Python, OpenSSL, each Python package and each etcd binary in the archive, with their dependencies."""
     with zstandard.open(archive, "rb") as unpacked, tarfile.open(fileobj=unpacked, mode="r|") as packed:
         for member in packed:
             path = Path(member.name)
             is_library = path.name == "METADATA" and path.parent.suffix == ".dist-info"
-            embedded_name = next((name for name, (file, _) in _STATED.items() if re.fullmatch(file, path.name)), None)
+            embedded_name = next(
+                (name for name, (file, _) in _EMBEDDED_VERSIONS.items() if re.fullmatch(file, path.name)), None
+            )
             if not member.isfile() or not (is_library or embedded_name or path.name in ETCD_PROGRAMS):
                 continue
             body = packed.extractfile(member)
             assert body is not None
             if is_library:
-                yield _library(BytesHeaderParser().parsebytes(body.read())), []
+                yield _python_component(BytesHeaderParser().parsebytes(body.read())), []
                 continue
             if embedded_name:
-                if match := re.search(_STATED[embedded_name][1], body.read()):
+                if match := re.search(_EMBEDDED_VERSIONS[embedded_name][1], body.read()):
                     yield _component("generic", embedded_name, match[1].decode()), []
                 continue
             program = scratch / path.name
             with program.open("wb") as copy:
                 shutil.copyfileobj(body, copy)
             program.chmod(0o755)
-            yield _program(program)
+            yield _etcd_components(program)
 
 
-def _library(metadata: Message) -> Component:
+def _python_component(metadata: Message) -> Component:
     name = re.sub(r"[-_.]+", "-", metadata["Name"]).lower()
     component = _component("pypi", name, metadata["Version"])
     license_text = metadata["License-Expression"] or metadata["License"] or ""
@@ -95,15 +97,15 @@ def _library(metadata: Message) -> Component:
     return component
 
 
-def _program(program: Path) -> tuple[Component, list[Component]]:
+def _etcd_components(program: Path) -> tuple[Component, list[Component]]:
     """Return the component for an etcd binary and the components for its Go modules."""
     [installed] = InstalledPrograms([program.parent]).find(program.name)
-    modules = modules_of(run("go", "version", "-m", program))
+    modules = parse_go_modules(run("go", "version", "-m", program))
     etcd = _component("github", "etcd-io/etcd", f"v{installed.version}", kind=ComponentType.APPLICATION)
     return etcd, [_component("golang", name, version) for name, version in modules.items()]
 
 
-def modules_of(output: str) -> dict[str, str]:
+def parse_go_modules(output: str) -> dict[str, str]:
     """Parse the output of `go version -m` into a mapping from module name to version."""
     first, *lines = output.splitlines()
     modules = {"stdlib": first.rpartition(": go")[2].split()[0]}

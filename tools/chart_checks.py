@@ -28,13 +28,13 @@ import yaml
 from cronsim.cronsim import SYMBOLIC_DAYS, SYMBOLIC_MONTHS
 from pydantic import ValidationError
 
-from etcd_dr.config.cluster import CRON_ALIASES, ClusterSection, TripwireSection, check_cron, shortest_gap
+from etcd_dr.config.cluster import CRON_ALIASES, ClusterSection, TripwireSection, normalize_cron, shortest_gap
 from etcd_dr.config.connections import ControlPlaneSection, EtcdSection
 from etcd_dr.config.durations import parse_duration
 from etcd_dr.config.fields import Section
 from etcd_dr.config.model import Config, LeaseSection, NotificationSection, PageSection
 from etcd_dr.config.stores import S3Section, StoreSection
-from tools.chart_schema import OTHER_NAMES, section_of, sections_with_defaults
+from tools.chart_schema import FOREIGN_VALUE_NAMES, find_section_type, sections_with_defaults
 
 CHECKS = Path(__file__).resolve().parents[1] / "charts" / "etcd-dr" / "files" / "checks.yaml"
 _HEADER = (
@@ -43,7 +43,7 @@ _HEADER = (
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Kind:
+class ValueFormat:
     """The validation rules for one format of configuration value, such as a duration.
 
     Attributes:
@@ -58,16 +58,34 @@ class Kind:
     """
 
     pattern: str
-    mistake: str
-    right: tuple[str, ...] = ()
-    wrong: tuple[str, ...] = ()
-    but: Mapping[str, str] = dataclasses.field(default_factory=dict)
+    message: str
+    valid_examples: tuple[str, ...] = ()
+    invalid_examples: tuple[str, ...] = ()
+    special_cases: Mapping[str, str] = dataclasses.field(default_factory=dict)
     separator: str = ""
     multiple_of: int = 0
     is_secret: bool = False
 
 
-_UNITS = ["ms", "s", "sec", "m", "min", "h", "hr", "hour", "d", "day", "w", "week", "M", "mo", "month", "y", "year"]
+_CANDIDATE_UNITS = [
+    "ms",
+    "s",
+    "sec",
+    "m",
+    "min",
+    "h",
+    "hr",
+    "hour",
+    "d",
+    "day",
+    "w",
+    "week",
+    "M",
+    "mo",
+    "month",
+    "y",
+    "year",
+]
 """Candidate duration units. The chart accepts only the units that `parse_duration` accepts."""
 
 
@@ -77,36 +95,36 @@ _NETWORK = (
     rf"{_OCTET}(?:[.]{_OCTET}){{3}}(?:/0*(?:[1-9]|[12][0-9]|3[0-2]|[0-9]+[.][0-9.]+))?"
     "|[0-9A-Fa-f.]*:[^/]*(?:/0*[1-9][0-9]{0,2})?"
 )
-_SOME = "[0-9.]*[1-9][0-9.]*"
-_NO_BRACKETS = {
+_NONZERO_OCTETS = "[0-9.]*[1-9][0-9.]*"
+_UNBRACKETED_IPV6 = {
     r"(?i)^\s*https?://[0-9a-f.]*:[0-9a-f:.]*:": (
         "contains an IPv6 address without brackets; use the form https://[fd00::5]:2379"
     )
 }
 
 
-def _cron_field(number: str, *others: str) -> str:
+def _cron_field_pattern(number: str, *others: str) -> str:
     """Return the pattern for one cron field. It accepts cronsim's syntax, but does not reject descending ranges."""
     term = f"(?:(?:[*]|{number}(?:-{number})?)(?:/0*[1-9][0-9]*)?{''.join(f'|{other}' for other in others)})"
     return f"{term}(?:,{term})*"
 
 
-def _cron() -> str:
+def _cron_pattern() -> str:
     month = f"(?:0*(?:[1-9]|1[0-2])|{'|'.join(SYMBOLIC_MONTHS)})"
     weekday = f"(?:0*[0-7]|{'|'.join(SYMBOLIC_DAYS)})"
     fields = (
-        _cron_field("0*[1-5]?[0-9]"),
-        _cron_field("0*(?:1?[0-9]|2[0-3])"),
-        _cron_field("0*(?:[1-9]|[12][0-9]|3[01])", "LW?(?:/0*[1-9][0-9]*)?"),
-        _cron_field(month),
-        _cron_field(weekday, "0*[0-7]L", f"{weekday}#0*[1-5]"),
+        _cron_field_pattern("0*[1-5]?[0-9]"),
+        _cron_field_pattern("0*(?:1?[0-9]|2[0-3])"),
+        _cron_field_pattern("0*(?:[1-9]|[12][0-9]|3[01])", "LW?(?:/0*[1-9][0-9]*)?"),
+        _cron_field_pattern(month),
+        _cron_field_pattern(weekday, "0*[0-7]L", f"{weekday}#0*[1-5]"),
     )
     five_fields = r"\s+".join(rf"(?:[?]|{field})" for field in fields)
-    interval = rf"(?:@?every\s+)?(?:[0-9.]+\s*(?:{'|'.join(_units())})\s*)+"
+    interval = rf"(?:@?every\s+)?(?:[0-9.]+\s*(?:{'|'.join(_seconds_by_unit())})\s*)+"
     return rf"(?i)^\s*(?:@?(?:{'|'.join(alias[1:] for alias in CRON_ALIASES)})|{interval}|{five_fields})\s*$"
 
 
-def _cron_mistakes() -> dict[str, str]:
+def _cron_special_cases() -> dict[str, str]:
     """Return patterns and error messages for other schedulers' syntax and for dates that do not exist.
 
     A nonexistent date is allowed if a weekday is also specified, because cron runs when either field matches.
@@ -134,7 +152,7 @@ def _intervals() -> list[dict[str, Any]]:
     intervals = []
     for minutes in range(1, 24 * 60 + 1):
         with suppress(ValueError):
-            intervals.append({"seconds": minutes * 60, "fields": check_cron(f"{minutes}m")})
+            intervals.append({"seconds": minutes * 60, "fields": normalize_cron(f"{minutes}m")})
     return intervals
 
 
@@ -145,14 +163,16 @@ def _gaps() -> dict[str, float]:
     """
     common = ["* * * * *", "0 * * * *", "0 0 * * *", "0 0 * * 0", "0 0 1 * *"]
     common += [f"*/{minutes} * * * *" for minutes in range(1, 60)] + [f"0 */{hours} * * *" for hours in range(1, 24)]
-    return {schedule: int(shortest_gap(check_cron(schedule)).total_seconds()) for schedule in [*CRON_ALIASES, *common]}
+    return {
+        schedule: int(shortest_gap(normalize_cron(schedule)).total_seconds()) for schedule in [*CRON_ALIASES, *common]
+    }
 
 
-_LETTERS = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
-_FEEDBACK = (0x3B6A57B2, 0x26508E6D, 0x1EA119FA, 0x3D4233DD, 0x2A1462B3)
+_BECH32_ALPHABET = "qpzry9x8gf2tvdw0s3jn54khce6mua7l"
+_BECH32_GENERATORS = (0x3B6A57B2, 0x26508E6D, 0x1EA119FA, 0x3D4233DD, 0x2A1462B3)
 
 
-def _checksum() -> dict[str, Any]:
+def _checksum_tables() -> dict[str, Any]:
     """Return the lookup tables with which the chart verifies the Bech32 checksum (BIP 173) of an age key.
 
     All values use the Bech32 alphabet. `begin` is the checksum state after the prefix `age`. `xor` contains the XOR of
@@ -160,10 +180,12 @@ def _checksum() -> dict[str, Any]:
     """
 
     def encode_state(state: int) -> str:
-        return "".join(_LETTERS[state >> shift & 31] for shift in range(25, -1, -5))
+        return "".join(_BECH32_ALPHABET[state >> shift & 31] for shift in range(25, -1, -5))
 
     feedback = [
-        functools.reduce(operator.xor, (generator for bit, generator in enumerate(_FEEDBACK) if letter >> bit & 1), 0)
+        functools.reduce(
+            operator.xor, (generator for bit, generator in enumerate(_BECH32_GENERATORS) if letter >> bit & 1), 0
+        )
         for letter in range(32)
     ]
     state = 1
@@ -171,13 +193,13 @@ def _checksum() -> dict[str, Any]:
         state = (state & 0x1FFFFFF) << 5 ^ value ^ feedback[state >> 25]
     return {
         "begin": encode_state(state),
-        "letters": _LETTERS,
-        "xor": ["".join(_LETTERS[row ^ column] for column in range(32)) for row in range(32)],
+        "letters": _BECH32_ALPHABET,
+        "xor": ["".join(_BECH32_ALPHABET[row ^ column] for column in range(32)) for row in range(32)],
         "feedback": [encode_state(value) for value in feedback],
     }
 
 
-def _time_zones() -> str:
+def _time_zone_pattern() -> str:
     """Return a pattern that matches the time zone names of the tzdata release in the lock files."""
     names = sorted(files("tzdata").joinpath("zones").read_text(encoding="utf-8").split())
     alternatives = []
@@ -188,175 +210,175 @@ def _time_zones() -> str:
     return f"^(?:localtime|posixrules|(?:posix/|right/)?(?:{'|'.join(alternatives)}))$"
 
 
-def _units() -> dict[str, float]:
+def _seconds_by_unit() -> dict[str, float]:
     """Return the length in seconds of each duration unit that etcd-dr accepts."""
     seconds = {}
-    for unit in _UNITS:
+    for unit in _CANDIDATE_UNITS:
         with suppress(ValueError):
             seconds[unit] = parse_duration(f"1{unit}").total_seconds()
     return seconds
 
 
-def _durations(*, is_positive: bool) -> str:
+def _duration_pattern(*, is_positive: bool) -> str:
     """Return the pattern for a duration such as `1h30m`, with optional spaces.
 
     Units are case-insensitive, except that `M` is rejected because it means months.
     """
-    unit_names = "|".join(unit for unit in _units() if unit != "m")
+    unit_names = "|".join(unit for unit in _seconds_by_unit() if unit != "m")
     unit = f"(?:m|(?i:{unit_names})) *"
     part = rf"[0-9 ]+(?:\.[0-9 ]+)?{unit}"
     nonzero_part = rf"(?:[0-9 ]*[1-9][0-9 ]*(?:\.[0-9 ]+)?|[0-9 ]+\.[0-9 ]*[1-9][0-9 ]*){unit}"
     return rf"^\s*(?:{part})*{nonzero_part}(?:{part})*\s*$" if is_positive else rf"^\s*(?:{part})+\s*$"
 
 
-def _kinds() -> dict[str, Kind]:
+def _value_formats() -> dict[str, ValueFormat]:
     """Return all value formats by name. If several formats match a field, the first is used."""
     duration = "is not a valid duration; use a value such as 30s, 5m, 1h30m or 7d"
-    url = Kind(
+    url = ValueFormat(
         pattern=r"^(?:https?://\S*)?$",
-        mistake="is not a valid URL; use the form https://host/path",
-        right=("https://example.com/etcd",),
-        wrong=("example.com/etcd",),
+        message="is not a valid URL; use the form https://host/path",
+        valid_examples=("https://example.com/etcd",),
+        invalid_examples=("example.com/etcd",),
     )
     return {
-        "bucket": Kind(
+        "bucket": ValueFormat(
             pattern=r"^(?:[A-Za-z0-9_-]*:)?[A-Za-z0-9._-]+$|^arn:[A-Za-z0-9_.:/-]+$",
-            mistake="is not a valid bucket name; specify only the name, and set any path as prefix at the same "
+            message="is not a valid bucket name; specify only the name, and set any path as prefix at the same "
             "level as s3",
-            right=("backups", "platform:backups", "arn:aws:s3:eu-central-1:123456789012:accesspoint/backups"),
-            wrong=("s3://backups", "backups/etcd"),
+            valid_examples=("backups", "platform:backups", "arn:aws:s3:eu-central-1:123456789012:accesspoint/backups"),
+            invalid_examples=("s3://backups", "backups/etcd"),
         ),
-        "listen": Kind(
+        "listen": ValueFormat(
             pattern=r"^[^/]*:[0-9]{1,5}$",
-            mistake="is not a valid listen address; use an address such as 127.0.0.1:9380",
-            right=("127.0.0.1:9380", "[::]:9380", ":9380"),
-            wrong=("9380", "http://127.0.0.1:9380"),
+            message="is not a valid listen address; use an address such as 127.0.0.1:9380",
+            valid_examples=("127.0.0.1:9380", "[::]:9380", ":9380"),
+            invalid_examples=("9380", "http://127.0.0.1:9380"),
         ),
-        "cron": Kind(
-            pattern=_cron(),
-            mistake="is not a valid cron expression; use five fields in quotes (minute, hour, day of month, month, "
+        "cron": ValueFormat(
+            pattern=_cron_pattern(),
+            message="is not a valid cron expression; use five fields in quotes (minute, hour, day of month, month, "
             f'day of week), such as "0 */6 * * *", or one of {", ".join(CRON_ALIASES)}',
-            right=("@daily", "0 */6 * * MON-FRI"),
-            wrong=("every hour", "0 */6 * *", "60 * * * *"),
-            but=_cron_mistakes(),
+            valid_examples=("@daily", "0 */6 * * MON-FRI"),
+            invalid_examples=("every hour", "0 */6 * *", "60 * * * *"),
+            special_cases=_cron_special_cases(),
         ),
-        "time_zone": Kind(
-            pattern=_time_zones(),
-            mistake="is not a known time zone; use a name such as UTC or Europe/Berlin",
-            right=("UTC", "Europe/Berlin"),
-            wrong=("CET/Berlin", "Europe/Berlni"),
+        "time_zone": ValueFormat(
+            pattern=_time_zone_pattern(),
+            message="is not a known time zone; use a name such as UTC or Europe/Berlin",
+            valid_examples=("UTC", "Europe/Berlin"),
+            invalid_examples=("CET/Berlin", "Europe/Berlni"),
         ),
-        "positive_duration": Kind(
-            pattern=_durations(is_positive=True),
-            mistake="is not a valid duration longer than 0s; use a value such as 30s, 5m, 1h30m or 7d",
-            right=("30s", "1m30s"),
-            wrong=("5 moments", "0s", "m5"),
+        "positive_duration": ValueFormat(
+            pattern=_duration_pattern(is_positive=True),
+            message="is not a valid duration longer than 0s; use a value such as 30s, 5m, 1h30m or 7d",
+            valid_examples=("30s", "1m30s"),
+            invalid_examples=("5 moments", "0s", "m5"),
         ),
-        "long_duration": Kind(
-            pattern=_durations(is_positive=False),
-            mistake="is not a valid duration; use a value such as 180d or 36h",
-            right=("180d", "90min", "1h30m"),
-            wrong=("5 moments", "6m"),
-            but={
+        "long_duration": ValueFormat(
+            pattern=_duration_pattern(is_positive=False),
+            message="is not a valid duration; use a value such as 180d or 36h",
+            valid_examples=("180d", "90min", "1h30m"),
+            invalid_examples=("5 moments", "6m"),
+            special_cases={
                 r"^\s*0*(?:[1-9][0-9]?|1[01][0-9]|120)\s*m\s*(?:[0-9. ]+(?:d|h|w)[a-z]*\s*)*$": (
                     "is ambiguous, because m means months in restic and minutes in etcd-dr; use days, such as 180d, "
                     "or min for minutes"
                 )
             },
         ),
-        "whole_days": Kind(
-            pattern=_durations(is_positive=True),
-            mistake="must be a whole number of days; use a value such as 30d",
+        "whole_days": ValueFormat(
+            pattern=_duration_pattern(is_positive=True),
+            message="must be a whole number of days; use a value such as 30d",
             multiple_of=86_400,
         ),
-        "duration": Kind(
-            pattern=_durations(is_positive=False),
-            mistake=duration,
-            right=("0s", "1h30m"),
-            wrong=("5 moments", "m5"),
+        "duration": ValueFormat(
+            pattern=_duration_pattern(is_positive=False),
+            message=duration,
+            valid_examples=("0s", "1h30m"),
+            invalid_examples=("5 moments", "m5"),
         ),
-        "endpoint": Kind(
+        "endpoint": ValueFormat(
             pattern=rf"(?i)^\s*https?://(?:\[[0-9a-f.]*:[0-9a-f:.]*(?:%[^\]]*)?\]|[^/@?#\s:\[\]]+)"
             rf":{_PORT}/?(?:[?#].*)?[\t\r\n]*$",
-            mistake="is not a valid etcd endpoint; use the form https://host:port, such as https://10.0.0.1:2379",
-            right=("https://10.0.0.1:2379",),
-            wrong=("10.0.0.1:2379", "https://10.0.0.1", "https://user:word@10.0.0.1:2379"),
-            but=_NO_BRACKETS,
+            message="is not a valid etcd endpoint; use the form https://host:port, such as https://10.0.0.1:2379",
+            valid_examples=("https://10.0.0.1:2379",),
+            invalid_examples=("10.0.0.1:2379", "https://10.0.0.1", "https://user:word@10.0.0.1:2379"),
+            special_cases=_UNBRACKETED_IPV6,
             separator=",()",
         ),
-        "server": Kind(
+        "server": ValueFormat(
             pattern=r"(?s)^https?://[^@]*$",
-            mistake="is not a valid server URL; use https://host or https://host:port, without credentials",
-            right=("https://s3.example.com:9000",),
-            wrong=("s3.example.com:9000", "https://key:word@s3.example.com:9000"),
-            but=_NO_BRACKETS,
+            message="is not a valid server URL; use https://host or https://host:port, without credentials",
+            valid_examples=("https://s3.example.com:9000",),
+            invalid_examples=("s3.example.com:9000", "https://key:word@s3.example.com:9000"),
+            special_cases=_UNBRACKETED_IPV6,
         ),
         "url": url,
-        "secret_url": Kind(pattern=url.pattern, mistake=url.mistake, is_secret=True),
-        "prefix": Kind(
+        "secret_url": ValueFormat(pattern=url.pattern, message=url.message, is_secret=True),
+        "prefix": ValueFormat(
             pattern=r"^/*(?:(?:[^/.]|[.][^/.]|[.][.][^/])[^/]*(?:/|$))*/*$",
-            mistake="is not a valid store prefix; use a prefix such as etcd/prod, without empty, '.' or '..' segments",
-            right=("etcd/prod", "/etcd/"),
-            wrong=("a//b", "a/../b"),
+            message="is not a valid store prefix; use a prefix such as etcd/prod, without empty, '.' or '..' segments",
+            valid_examples=("etcd/prod", "/etcd/"),
+            invalid_examples=("a//b", "a/../b"),
         ),
-        "base_path": Kind(
+        "base_path": ValueFormat(
             pattern=r"^(?:/[A-Za-z0-9._~-]+)*/*$",
-            mistake="is not a valid base path; use a path such as /etcd-dr",
-            right=("/etcd-dr", "/a/b"),
-            wrong=("etcd-dr", "/a b"),
-            but={r"/[.]{1,2}(?:/|$)": "must not contain '.' or '..' segments; use a path such as /etcd-dr"},
+            message="is not a valid base path; use a path such as /etcd-dr",
+            valid_examples=("/etcd-dr", "/a/b"),
+            invalid_examples=("etcd-dr", "/a b"),
+            special_cases={r"/[.]{1,2}(?:/|$)": "must not contain '.' or '..' segments; use a path such as /etcd-dr"},
         ),
-        "path": Kind(
+        "path": ValueFormat(
             pattern=r"(?s)^/.*$",
-            mistake="is not an absolute path; use a path such as /etc/kubernetes/pki",
-            right=("/etc/x",),
-            wrong=("etc/x", "/a/../b"),
-            but={r"/[.]{2}(?:/|$)": "must not contain '..' segments; use the resolved path"},
+            message="is not an absolute path; use a path such as /etc/kubernetes/pki",
+            valid_examples=("/etc/x",),
+            invalid_examples=("etc/x", "/a/../b"),
+            special_cases={r"/[.]{2}(?:/|$)": "must not contain '..' segments; use the resolved path"},
         ),
-        "network": Kind(
+        "network": ValueFormat(
             pattern=f"^(?:{_NETWORK})$",
-            mistake="is not a valid address or network, or matches every address; use a value such as 10.0.0.7 or "
+            message="is not a valid address or network, or matches every address; use a value such as 10.0.0.7 or "
             "10.0.0.0/24",
-            right=("10.0.0.7", "10.0.0.0/24", "fd00::/8"),
-            wrong=("10.0.0.0/33", "0.0.0.0/0", "proxy"),
-            but={
-                rf"^(?:[0-9]+[.]{_SOME}/8|[0-9]+[.][0-9]+[.]{_SOME}/16|(?:[0-9]+[.]){{3}}{_SOME}/24)$": (
+            valid_examples=("10.0.0.7", "10.0.0.0/24", "fd00::/8"),
+            invalid_examples=("10.0.0.0/33", "0.0.0.0/0", "proxy"),
+            special_cases={
+                rf"^(?:[0-9]+[.]{_NONZERO_OCTETS}/8|[0-9]+[.][0-9]+[.]{_NONZERO_OCTETS}/16|(?:[0-9]+[.]){{3}}{_NONZERO_OCTETS}/24)$": (
                     "has host bits set; use either the address without a prefix length, or the network address, "
                     "such as 10.0.0.0/8"
                 )
             },
         ),
-        "header": Kind(
+        "header": ValueFormat(
             pattern="^[A-Za-z0-9-]{1,64}$",
-            mistake="is not a valid HTTP header name; use a name such as X-Forwarded-User",
-            right=("X-Forwarded-User",),
-            wrong=("X_User", "X-User:"),
+            message="is not a valid HTTP header name; use a name such as X-Forwarded-User",
+            valid_examples=("X-Forwarded-User",),
+            invalid_examples=("X_User", "X-User:"),
         ),
-        "host": Kind(
+        "host": ValueFormat(
             pattern=r"^[^-\s]\S*$",
-            mistake="is not a valid host; use an IP address, a host name or a host alias from the ssh configuration",
-            right=("10.0.0.1", "fe80::1%eth0"),
-            wrong=("a b", "-x", ""),
+            message="is not a valid host; use an IP address, a host name or a host alias from the ssh configuration",
+            valid_examples=("10.0.0.1", "fe80::1%eth0"),
+            invalid_examples=("a b", "-x", ""),
         ),
-        "file_name": Kind(
+        "file_name": ValueFormat(
             pattern="^[^/.-][^/]*$",
-            mistake="must be a file name without a directory; use a name such as etcd.yaml, and set the directory "
+            message="must be a file name without a directory; use a name such as etcd.yaml, and set the directory "
             "in manifests_dir",
-            right=("etcd.yaml", "my etcd.yaml"),
-            wrong=("/a/etcd.yaml", ".etcd.yaml", ""),
+            valid_examples=("etcd.yaml", "my etcd.yaml"),
+            invalid_examples=("/a/etcd.yaml", ".etcd.yaml", ""),
         ),
-        "cluster_name": Kind(
+        "cluster_name": ValueFormat(
             pattern=r"^[a-z0-9](?:[a-z0-9._-]{0,61}[a-z0-9])?$",
-            mistake="is not a valid cluster name; use 1 to 63 lowercase letters, digits, '.', '_' or '-', starting "
+            message="is not a valid cluster name; use 1 to 63 lowercase letters, digits, '.', '_' or '-', starting "
             "and ending with a letter or digit, such as prod-1",
-            right=("prod", "a.b_c-1"),
-            wrong=("Prod Cluster", "Prod", "-prod", "prod/"),
+            valid_examples=("prod", "a.b_c-1"),
+            invalid_examples=("Prod Cluster", "Prod", "-prod", "prod/"),
         ),
-        "recipient": Kind(
+        "recipient": ValueFormat(
             pattern=r"^\s*(?:(?i:age1(?:[ac-hj-np-z02-9]{58}|[a-z0-9+._-]+1[ac-hj-np-z02-9]{6,}))"
             r"|(?:ssh-ed25519\s+AAAAC3NzaC1lZDI1NTE5AAAAI[A-Za-z0-9+/]{43}"
             r"|ssh-rsa\s+AAAAB3NzaC1yc2E[A-Za-z0-9+/]{100,}=*)(?:\s.*)?)\s*$",
-            mistake="is not a valid recipient; use the complete public key from age-keygen (age1 followed by 58 "
+            message="is not a valid recipient; use the complete public key from age-keygen (age1 followed by 58 "
             "characters), or an ssh-ed25519 or ssh-rsa public key. Do not use the private key",
             separator=r",\s*(age1|ssh-)",  # The comment of an SSH key may contain a comma.
             is_secret=True,
@@ -368,7 +390,7 @@ def _when(condition: Mapping[str, str], requirement: Mapping[str, str], message:
     return {"when": dict(condition), "then": dict(requirement), "mistake": message}
 
 
-def _sum(
+def _weighted_sum(
     section: type[Section], weights: Mapping[str, int], message: str, *, may_be_zero: bool = True
 ) -> dict[str, Any]:
     """Return a constraint that a weighted sum of duration fields must not be negative."""
@@ -376,9 +398,9 @@ def _sum(
     return {"times": dict(weights), "usual": defaults, "may_be_zero": may_be_zero, "mistake": message}
 
 
-_SAID = "."
-_NOT_SAID = "^$"
-_TIES: dict[type[Section], list[dict[str, Any]]] = {
+_SET = "."
+_UNSET = "^$"
+_CONSTRAINTS: dict[type[Section], list[dict[str, Any]]] = {
     EtcdSection: [
         {"together": ["cert", "key"]},
         {"needs": ["password_file", "username"]},
@@ -388,35 +410,35 @@ _TIES: dict[type[Section], list[dict[str, Any]]] = {
         {"together": ["access_key_file", "secret_key_file"]},
         {"together": ["object_lock_mode", "object_lock_for"]},
         {"needs": ["session_token_file", "access_key_file"]},
-        _when({"sse_kms_key_id": _SAID}, {"sse": "^aws:kms$"}, "has sse_kms_key_id; also set sse: aws:kms"),
+        _when({"sse_kms_key_id": _SET}, {"sse": "^aws:kms$"}, "has sse_kms_key_id; also set sse: aws:kms"),
         _when(
-            {"sse": "^customer$"}, {"sse_customer_key_file": _SAID}, "has sse: customer; also set sse_customer_key_file"
+            {"sse": "^customer$"}, {"sse_customer_key_file": _SET}, "has sse: customer; also set sse_customer_key_file"
         ),
         _when(
-            {"sse_customer_key_file": _SAID},
+            {"sse_customer_key_file": _SET},
             {"sse": "^customer$"},
             "has sse_customer_key_file; also set sse: customer",
         ),
         _when(
-            {"credentials_file": _SAID},
-            {"access_key_file": _NOT_SAID},
+            {"credentials_file": _SET},
+            {"access_key_file": _UNSET},
             "has both credentials_file and access_key_file; specify only one of them",
         ),
     ],
     NotificationSection: [
-        _when({"url": _SAID}, {"url_file": _NOT_SAID}, "has both url and url_file; specify only one of them"),
+        _when({"url": _SET}, {"url_file": _UNSET}, "has both url and url_file; specify only one of them"),
         _when(
-            {"url": _NOT_SAID, "url_file": _NOT_SAID},
+            {"url": _UNSET, "url_file": _UNSET},
             {"format": "^pagerduty$"},
             "has neither url nor url_file; specify one of them",
         ),
         _when(
             {"format": "^pagerduty$"},
-            {"routing_key_file": _SAID},
+            {"routing_key_file": _SET},
             "has format: pagerduty; set routing_key_file to the file that contains the integration key",
         ),
         _when(
-            {"routing_key_file": _SAID},
+            {"routing_key_file": _SET},
             {"format": "^pagerduty$"},
             "has routing_key_file; also set format: pagerduty",
         ),
@@ -425,12 +447,12 @@ _TIES: dict[type[Section], list[dict[str, Any]]] = {
     ControlPlaneSection: [
         _when(
             {"platform": "^(?:static-pod|systemd)$"},
-            {"nodes": _SAID},
+            {"nodes": _SET},
             'has no nodes; specify them, such as nodes: [{name: cp1, address: "10.0.0.1"}]',
         ),
         _when(
             {"platform": "^local$"},
-            {"local": _SAID},
+            {"local": _SET},
             "has platform: local; specify its directory with local: {root: …}",
         ),
         _when(
@@ -446,8 +468,8 @@ _TIES: dict[type[Section], list[dict[str, Any]]] = {
     ],
     ClusterSection: [
         _when(
-            {f"companions.{name}": _SAID},
-            {"control_plane": _SAID},
+            {f"companions.{name}": _SET},
+            {"control_plane": _SET},
             f"has companions.{name}; configure the nodes in control_plane",
         )
         for name in ("kubeadm", "node_files")
@@ -455,26 +477,26 @@ _TIES: dict[type[Section], list[dict[str, Any]]] = {
     + [
         _when(
             {"changes.enabled": "^true$"},
-            {"watch": _NOT_SAID},
+            {"watch": _UNSET},
             "has both changes.enabled and watch, but the change log cannot be used with external backups; specify "
             "only one of them",
         ),
         _when(
-            {"changes.enabled": "^true$", "watch": _NOT_SAID},
-            {"etcd": _SAID},
+            {"changes.enabled": "^true$", "watch": _UNSET},
+            {"etcd": _SET},
             "has changes.enabled, but the change log cannot be recorded through the Talos machine API; specify etcd "
             "with endpoints and a client certificate, or remove changes",
         ),
     ],
     PageSection: [
         _when(
-            {"enabled": "true", "listen": r"^(?:[^1l\[]|1[^2]|12[^7]|\[:*\])", "proxy": _NOT_SAID},
-            {"token_file": _SAID},
+            {"enabled": "true", "listen": r"^(?:[^1l\[]|1[^2]|12[^7]|\[:*\])", "proxy": _UNSET},
+            {"token_file": _SET},
             "would be exposed without authentication; set page.secretName to a Secret with a token, and remove listen",
         )
     ],
     TripwireSection: [
-        _sum(
+        _weighted_sum(
             TripwireSection,
             {"within": 1, "interval": -2},
             "requires within to be at least twice the interval, so that two key counts can be compared; use values "
@@ -482,14 +504,14 @@ _TIES: dict[type[Section], list[dict[str, Any]]] = {
         )
     ],
     LeaseSection: [
-        _sum(
+        _weighted_sum(
             LeaseSection,
             {"duration": 1, "renew_deadline": -1, "request_timeout": -2},
             "could have two leaders at the same time, because duration must be longer than renew_deadline plus "
             "twice request_timeout; use values such as duration: 30s, renew_deadline: 20s and request_timeout: 4s",
             may_be_zero=False,
         ),
-        _sum(
+        _weighted_sum(
             LeaseSection,
             {"renew_deadline": 1, "retry_period": -2},
             "would lose the lease after one failed renewal, because renew_deadline must be at least twice "
@@ -507,14 +529,14 @@ _TIES: dict[type[Section], list[dict[str, Any]]] = {
 - `distinct`: The list must not contain duplicates.
 """
 
-_BEYOND_THE_MODELS: dict[str, Any] = {
+_FORMAT_OVERRIDES: dict[str, Any] = {
     "encryption": {"recipients": "recipient"},
     "stores": {"s3": {"object_lock_for": "whole_days"}},
 }
 """Formats that probing cannot detect, because they are checked at operator startup or by a section's validator."""
 
 
-class _Plain(yaml.SafeDumper):
+class _NoAliasDumper(yaml.SafeDumper):
     """A YAML dumper that repeats values instead of using anchors and aliases."""
 
     def ignore_aliases(self, _data: Any) -> bool:
@@ -523,41 +545,41 @@ class _Plain(yaml.SafeDumper):
 
 def checks_text() -> str:
     """Return the contents of checks.yaml."""
-    formats = _kinds()
+    formats = _value_formats()
     values = yaml.safe_load((CHECKS.parents[1] / "values.yaml").read_text(encoding="utf-8"))
     checks = {
         "sections": dict(sections_with_defaults(values)),
-        "other_names": OTHER_NAMES,
-        "kinds": {name: _said(value_format) for name, value_format in formats.items()},
+        "other_names": FOREIGN_VALUE_NAMES,
+        "kinds": {name: _serialize_format(value_format) for name, value_format in formats.items()},
         "config": _rules(Config, formats),
         "gaps": _gaps(),
         "intervals": _intervals(),
-        "seconds": _units(),
-        "checksum": _checksum(),
+        "seconds": _seconds_by_unit(),
+        "checksum": _checksum_tables(),
         "numbers": {
             **{day: number for number, day in enumerate(SYMBOLIC_DAYS)},
             **{month: number for number, month in enumerate(SYMBOLIC_MONTHS, start=1)},
         },
     }
-    return _HEADER + yaml.dump(checks, Dumper=_Plain, sort_keys=False, allow_unicode=True, width=1_000_000)
+    return _HEADER + yaml.dump(checks, Dumper=_NoAliasDumper, sort_keys=False, allow_unicode=True, width=1_000_000)
 
 
-def _said(value_format: Kind) -> dict[str, Any]:
+def _serialize_format(value_format: ValueFormat) -> dict[str, Any]:
     optional_fields = (
-        ("but", dict(value_format.but)),
+        ("but", dict(value_format.special_cases)),
         ("separator", value_format.separator),
         ("multiple_of", value_format.multiple_of),
         ("is_secret", value_format.is_secret),
     )
     return {
         "pattern": value_format.pattern,
-        "mistake": value_format.mistake,
+        "mistake": value_format.message,
         **{key: value for key, value in optional_fields if value},
     }
 
 
 def _rules(
-    section: type[Section], formats: Mapping[str, Kind], overrides: Mapping[str, Any] = _BEYOND_THE_MODELS
+    section: type[Section], formats: Mapping[str, ValueFormat], overrides: Mapping[str, Any] = _FORMAT_OVERRIDES
 ) -> dict[str, Any]:
     """Return the format names of a section's fields and the section's constraints, including nested sections.
 
@@ -565,37 +587,39 @@ def _rules(
     """
     section_rules: dict[str, Any] = {}
     for name, field in section.model_fields.items():
-        if subsection := section_of(field.annotation):
+        if subsection := find_section_type(field.annotation):
             rules: Any = _rules(subsection, formats, overrides.get(name, {}))
         elif _is_file(field.annotation):
             rules = "file"
         else:
             rules = overrides.get(name) or next(
-                (candidate for candidate in formats if _is_of(formats[candidate], section, name)), None
+                (candidate for candidate in formats if _has_format(formats[candidate], section, name)), None
             )
             rules = "secret_url" if rules == "url" and not field.repr else rules
         if rules:
             section_rules[name] = rules
-    return {**section_rules, "ties": _TIES[section]} if section in _TIES else section_rules
+    return {**section_rules, "ties": _CONSTRAINTS[section]} if section in _CONSTRAINTS else section_rules
 
 
 def _is_file(annotation: object) -> bool:
     return annotation is Path or any(map(_is_file, get_args(annotation)))
 
 
-def _is_of(value_format: Kind, section: type[Section], field: str) -> bool:
-    return bool(value_format.right) and _is_written(section, field, right=value_format.right, wrong=value_format.wrong)
+def _has_format(value_format: ValueFormat, section: type[Section], field: str) -> bool:
+    return bool(value_format.valid_examples) and _matches_examples(
+        section, field, valid=value_format.valid_examples, invalid=value_format.invalid_examples
+    )
 
 
-def _is_written(section: type[Section], field: str, *, right: Iterable[str], wrong: Iterable[str]) -> bool:
+def _matches_examples(section: type[Section], field: str, *, valid: Iterable[str], invalid: Iterable[str]) -> bool:
     """Return whether a field accepts all valid examples and rejects all invalid examples."""
-    errors_for_valid = [_refusals(section, field, text) for text in right]
+    errors_for_valid = [_error_locations(section, field, text) for text in valid]
     if any((field,) in locations for locations in errors_for_valid):
         return False
-    return all(_refusals(section, field, text) - errors_for_valid[0] for text in wrong)
+    return all(_error_locations(section, field, text) - errors_for_valid[0] for text in invalid)
 
 
-def _refusals(section: type[Section], field: str, text: str) -> set[tuple[int | str, ...]]:
+def _error_locations(section: type[Section], field: str, text: str) -> set[tuple[int | str, ...]]:
     """Validate a section with only this field set, and return the error locations. Missing fields are ignored."""
     is_list = get_origin(section.model_fields[field].annotation) is tuple
     try:

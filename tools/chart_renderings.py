@@ -18,7 +18,7 @@ _PROJECT = Path(__file__).resolve().parents[1]
 CHART = _PROJECT / "charts" / "etcd-dr"
 _NAMESPACES = {"kubeadm": "kube-system", "kubeadm-host-certificates": "kube-system"}
 # The version is pinned so that the output does not depend on the Helm release.
-_KUBERNETES = "1.31.0"
+_KUBERNETES_VERSION = "1.31.0"
 _HEADER = """\
 # Generated from {values} by `python -m tools.chart_renderings`. Do not edit. To use your own values, run:
 #
@@ -44,7 +44,7 @@ class Rendering:
 def render(helm: Path, chart: Path, *, values: Path, namespace: str) -> str:
     """Return the output of `helm template` for a chart directory or package."""
     command = ["template", "etcd-dr", chart, "--no-hooks", "--namespace", namespace, "--values", values]
-    command += ["--kube-version", _KUBERNETES]
+    command += ["--kube-version", _KUBERNETES_VERSION]
     with tempfile.TemporaryDirectory() as home:
         result = subprocess.run(
             [helm, *command], env={"HOME": home, "PATH": ""}, capture_output=True, text=True, check=False

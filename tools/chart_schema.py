@@ -21,8 +21,8 @@ from etcd_dr.domain.thresholds import Thresholds
 
 SCHEMA = Path(__file__).resolve().parents[1] / "charts" / "etcd-dr" / "values.schema.json"
 
-_TEXT: dict[str, Any] = {"type": "string"}
-_TEXTS: dict[str, Any] = {"type": "object", "additionalProperties": {"type": "string"}}
+_STRING: dict[str, Any] = {"type": "string"}
+_STRING_MAP: dict[str, Any] = {"type": "object", "additionalProperties": {"type": "string"}}
 _BOOL: dict[str, Any] = {"type": "boolean"}
 _LIST: dict[str, Any] = {"type": "array"}
 _MAP: dict[str, Any] = {"type": "object"}
@@ -34,7 +34,7 @@ def _section(**fields: dict[str, Any]) -> dict[str, Any]:
     return {"type": "object", "additionalProperties": False, "properties": fields}
 
 
-OTHER_NAMES = {
+FOREIGN_VALUE_NAMES = {
     "args": "config, which contains all operator settings",
     "containerSecurityContext": "securityContext",
     "extraArgs": "config, which contains all operator settings",
@@ -60,22 +60,22 @@ _NAMES: dict[str, Any] = {"type": "array", "items": {"type": "string", "pattern"
 _SUBJECT = _section(
     kind={"enum": ["User", "Group", "ServiceAccount"]},
     name={"type": "string", "minLength": 1},
-    namespace=_TEXT,
-    apiGroup=_TEXT,
+    namespace=_STRING,
+    apiGroup=_STRING,
 ) | {"required": ["kind", "name"]}
 _MONITOR = _section(
     enabled=_BOOL,
-    namespace=_TEXT,
-    interval=_TEXT,
-    scrapeTimeout=_TEXT,
-    labels=_TEXTS,
+    namespace=_STRING,
+    interval=_STRING,
+    scrapeTimeout=_STRING,
+    labels=_STRING_MAP,
     relabelings=_LIST,
     metricRelabelings=_LIST,
     honorLabels=_BOOL,
 )
 VALUES = _section(
     image=_section(
-        registry=_TEXT,
+        registry=_STRING,
         repository={"type": "string", "minLength": 1},
         # YAML parses a tag such as 12 as a number. _checks.tpl rejects decimals, because 1.10 would become 1.1.
         tag={"type": ["string", "number"]},
@@ -83,15 +83,15 @@ VALUES = _section(
         pullPolicy={"enum": ["Always", "IfNotPresent", "Never"]},
     ),
     imagePullSecrets={"type": "array", "items": {"type": ["string", "object"]}},
-    nameOverride=_TEXT,
-    fullnameOverride=_TEXT,
-    commonLabels=_TEXTS,
+    nameOverride=_STRING,
+    fullnameOverride=_STRING,
+    commonLabels=_STRING_MAP,
     etcdCertificates=_section(
-        secretName=_TEXT, existingSecret=_TEXT, hostPath={"type": "string", "pattern": "^(/.*)?$"}
+        secretName=_STRING, existingSecret=_STRING, hostPath={"type": "string", "pattern": "^(/.*)?$"}
     ),
-    storeCredentials=_section(secretName=_TEXT, existingSecret=_TEXT),
+    storeCredentials=_section(secretName=_STRING, existingSecret=_STRING),
     signing=_section(
-        create=_BOOL, secretName=_TEXT, existingSecret=_TEXT, nodes={"type": "array", "items": {"type": "string"}}
+        create=_BOOL, secretName=_STRING, existingSecret=_STRING, nodes={"type": "array", "items": {"type": "string"}}
     ),
     talos=_section(
         serviceAccount=_BOOL,
@@ -103,7 +103,7 @@ VALUES = _section(
     envFrom=_LIST,
     extraVolumes=_LIST,
     extraVolumeMounts=_LIST,
-    scratch=_section(sizeLimit=_TEXT, medium={"enum": ["", "Memory"]}),
+    scratch=_section(sizeLimit=_STRING, medium={"enum": ["", "Memory"]}),
     crds=_section(enabled=_BOOL),
     rbac=_section(create=_BOOL, aggregate=_BOOL),
     statefulSets=_section(secrets=_NAMES, configMaps=_NAMES, readVolumes=_BOOL),
@@ -111,25 +111,25 @@ VALUES = _section(
         enabled=_BOOL,
         bind=_BOOL,
         approvers={"type": "array", "items": _SUBJECT},
-        identitySecretName=_TEXT,
+        identitySecretName=_STRING,
         volume=_section(
             size={"type": "string", "minLength": 1},
-            storageClassName=_TEXT,
+            storageClassName=_STRING,
             accessMode={"enum": ["ReadWriteOnce", "ReadWriteMany"]},
-            existingClaim=_TEXT,
+            existingClaim=_STRING,
         ),
     ),
-    serviceAccount=_section(create=_BOOL, name=_TEXT, annotations=_TEXTS),
+    serviceAccount=_section(create=_BOOL, name=_STRING, annotations=_STRING_MAP),
     replicas={"anyOf": [{"const": "auto"}, {"type": "integer", "minimum": 1, "maximum": 9}]},
     spread={"enum": ["preferred", "required"]},
     strategy=_section(type={"enum": ["RollingUpdate", "Recreate"]}, rollingUpdate=_MAP),
     podDisruptionBudget=_section(enabled=_BOOL),
-    podAnnotations=_TEXTS,
-    podLabels=_TEXTS,
-    priorityClassName=_TEXT,
+    podAnnotations=_STRING_MAP,
+    podLabels=_STRING_MAP,
+    priorityClassName=_STRING,
     terminationGracePeriodSeconds=_COUNT,
     onControlPlane=_BOOL,
-    nodeSelector=_TEXTS,
+    nodeSelector=_STRING_MAP,
     tolerations=_LIST,
     affinity=_MAP,
     topologySpreadConstraints=_LIST,
@@ -141,13 +141,15 @@ VALUES = _section(
     service=_section(
         port=_PORT,
         ipFamilyPolicy={"enum": ["", "SingleStack", "PreferDualStack", "RequireDualStack"]},
-        annotations=_TEXTS,
+        annotations=_STRING_MAP,
     ),
     page=_section(
         port=_PORT,
-        secretName=_TEXT,
-        existingSecret=_TEXT,
-        ingress=_section(enabled=_BOOL, className=_TEXT, host=_TEXT, annotations=_TEXTS, tlsSecretName=_TEXT),
+        secretName=_STRING,
+        existingSecret=_STRING,
+        ingress=_section(
+            enabled=_BOOL, className=_STRING, host=_STRING, annotations=_STRING_MAP, tlsSecretName=_STRING
+        ),
     ),
     networkPolicy=_section(enabled=_BOOL, metricsFrom=_LIST, pageFrom=_LIST, egress=_LIST),
     metrics=_section(
@@ -155,11 +157,11 @@ VALUES = _section(
         podMonitor=_MONITOR,
         prometheusRule=_section(
             enabled=_BOOL,
-            namespace=_TEXT,
-            labels=_TEXTS,
-            additionalRuleLabels=_TEXTS,
+            namespace=_STRING,
+            labels=_STRING_MAP,
+            additionalRuleLabels=_STRING_MAP,
             disabled={"type": "object", "additionalProperties": _BOOL},
-            runbookUrl=_TEXT,
+            runbookUrl=_STRING,
             staleIntervals=_NUMBER,
             certificateWarningDays=_NUMBER,
             certificateCriticalDays=_NUMBER,
@@ -177,14 +179,16 @@ VALUES = _section(
             watchStaleMinutes=_COUNT,
         ),
     ),
-    grafana=_section(dashboards=_section(enabled=_BOOL, namespace=_TEXT, labels=_TEXTS, annotations=_TEXTS)),
+    grafana=_section(
+        dashboards=_section(enabled=_BOOL, namespace=_STRING, labels=_STRING_MAP, annotations=_STRING_MAP)
+    ),
     # For the `condition` and `tags` of a parent chart. The templates ignore both. `enabled` must have no default in
     # values.yaml, because a condition that is set overrides the parent's tags.
     enabled={"type": ["boolean", "null"]},
     tags={"type": ["object", "null"]},
     # Helm adds this key automatically.
     **{"global": {"type": ["object", "null"]}},
-    **{name: {} for name in OTHER_NAMES},
+    **{name: {} for name in FOREIGN_VALUE_NAMES},
 )
 
 
@@ -210,13 +214,13 @@ def sections_with_defaults(
 
 def schema_text() -> str:
     """Return the contents of values.schema.json."""
-    config = _plain(Config.model_json_schema(ref_template="#/$defs/{model}"))
+    config = _simplify(Config.model_json_schema(ref_template="#/$defs/{model}"))
     definitions = config.pop("$defs")
     for section in sections():
         properties = (config if section is Config else definitions[section.__name__])["properties"]
-        for name in filter(lambda name: _takes_one_text(section, name), properties):
+        for name in filter(lambda name: _accepts_single_string(section, name), properties):
             properties[name]["type"] = ["array", "string"]
-        for name in filter(lambda name: _takes_one_mapping(section, name), properties):
+        for name in filter(lambda name: _accepts_single_mapping(section, name), properties):
             properties[name] |= {
                 "type": ["array", "object"],
                 "if": {"type": "object"},
@@ -258,29 +262,31 @@ def sections(section: type[Section] = Config) -> Iterator[type[Section]]:
     """Yield a section class and all nested section classes."""
     yield section
     for field in section.model_fields.values():
-        if nested := section_of(field.annotation):
+        if nested := find_section_type(field.annotation):
             yield from sections(nested)
 
 
-def section_of(annotation: object) -> type[Section] | None:
+def find_section_type(annotation: object) -> type[Section] | None:
     """Return the section class in a type annotation, looking inside lists and unions, or None if it has no section."""
     if isinstance(annotation, type) and issubclass(annotation, Section):
         return annotation
-    return next((section for argument in get_args(annotation) if (section := section_of(argument))), None)
+    return next((section for argument in get_args(annotation) if (section := find_section_type(argument))), None)
 
 
-def _takes_one_text(section: type[Section], field: str) -> bool:
+def _accepts_single_string(section: type[Section], field: str) -> bool:
     """Return whether a list of strings may be written as one string, such as comma-separated endpoints."""
-    return section_of(section.model_fields[field].annotation) is None and _takes_for_a_list(section, field, "text")
+    return find_section_type(section.model_fields[field].annotation) is None and _accepts_as_list(
+        section, field, "text"
+    )
 
 
-def _takes_one_mapping(section: type[Section], field: str) -> bool:
+def _accepts_single_mapping(section: type[Section], field: str) -> bool:
     """Return whether a list of sections may be written as a single mapping."""
-    contains_sections = section_of(section.model_fields[field].annotation) is not None
-    return contains_sections and _takes_for_a_list(section, field, {"name": "text"})
+    contains_sections = find_section_type(section.model_fields[field].annotation) is not None
+    return contains_sections and _accepts_as_list(section, field, {"name": "text"})
 
 
-def _takes_for_a_list(section: type[Section], field: str, value: object) -> bool:
+def _accepts_as_list(section: type[Section], field: str, value: object) -> bool:
     if get_origin(section.model_fields[field].annotation) is not tuple:
         return False
     try:
@@ -290,7 +296,7 @@ def _takes_for_a_list(section: type[Section], field: str, value: object) -> bool
     return True
 
 
-def _plain(schema: Any) -> Any:
+def _simplify(schema: Any) -> Any:
     """Return the schema without titles, defaults and formats.
 
     Helm does not use titles or defaults, and the standard formats differ from the syntax that etcd-dr accepts.
@@ -298,15 +304,15 @@ def _plain(schema: Any) -> Any:
     if isinstance(schema, dict):
         dropped = ("title", "default", "format") if "properties" not in schema else ("default", "format")
         simplified = {
-            key: _plain(value) for key, value in schema.items() if key not in dropped or isinstance(value, dict)
+            key: _simplify(value) for key, value in schema.items() if key not in dropped or isinstance(value, dict)
         }
         if isinstance(schema.get("title"), str):
             simplified.pop("title", None)
-        return _or_null(simplified)
-    return [_plain(entry) for entry in schema] if isinstance(schema, list) else schema
+        return _simplify_nullable(simplified)
+    return [_simplify(entry) for entry in schema] if isinstance(schema, list) else schema
 
 
-def _or_null(schema: dict[str, Any]) -> dict[str, Any]:
+def _simplify_nullable(schema: dict[str, Any]) -> dict[str, Any]:
     """Rewrite `anyOf: [X, null]` as an equivalent schema without `anyOf`.
 
     With `anyOf`, Helm would follow every error in X with a second error that the value is not null.

@@ -16,47 +16,49 @@ import yaml
 
 CHART = Path(__file__).resolve().parents[1] / "charts" / "etcd-dr"
 README = CHART / "README.md"
-_BEGIN = "<!-- values: made from values.yaml by `python -m tools.chart_values_page` -->"
-_END = "<!-- end of values -->"
+_START_MARKER = "<!-- values: made from values.yaml by `python -m tools.chart_values_page` -->"
+_END_MARKER = "<!-- end of values -->"
 
 
 @dataclass(frozen=True, slots=True)
-class Value:
+class ChartValue:
     """A chart value with its dotted path, its default and its comment from values.yaml."""
 
     path: str
     default: str
-    meaning: str
+    description: str
 
 
-def readme(text: str) -> str:
+def render_readme(text: str) -> str:
     """Return the README text with a regenerated table of values."""
-    before, _, rest = text.partition(_BEGIN)
-    _, _, after = rest.partition(_END)
-    rows = [f"| `{value.path}` | {value.default} | {value.meaning} |".replace("\n", " ") for value in values()]
+    before, _, rest = text.partition(_START_MARKER)
+    _, _, after = rest.partition(_END_MARKER)
+    rows = [f"| `{value.path}` | {value.default} | {value.description} |".replace("\n", " ") for value in values()]
     table = "\n".join(["| Value | Default | Description |", "| --- | --- | --- |", *rows])
-    return f"{before}{_BEGIN}\n\n{table}\n\n{_END}{after}"
+    return f"{before}{_START_MARKER}\n\n{table}\n\n{_END_MARKER}{after}"
 
 
-def values() -> tuple[Value, ...]:
+def values() -> tuple[ChartValue, ...]:
     """Return all values in values.yaml, in file order."""
     text = (CHART / "values.yaml").read_text(encoding="utf-8")
     root = yaml.compose(text)
     assert isinstance(root, yaml.MappingNode)
-    return tuple(_values(root, lines=text.splitlines(), above="", said=""))
+    return tuple(_walk_values(root, lines=text.splitlines(), parent_path="", parent_comment=""))
 
 
-def _values(node: yaml.MappingNode, *, lines: list[str], above: str, said: str) -> Iterator[Value]:
+def _walk_values(
+    node: yaml.MappingNode, *, lines: list[str], parent_path: str, parent_comment: str
+) -> Iterator[ChartValue]:
     for key, value in node.value:
-        path = f"{above}.{key.value}".removeprefix(".")
+        path = f"{parent_path}.{key.value}".removeprefix(".")
         comment = _comment(lines, key.start_mark.line)
         # An inline mapping is documented as a single value.
         if isinstance(value, yaml.MappingNode) and value.value and not value.flow_style:
-            yield from _values(value, lines=lines, above=path, said=comment)
+            yield from _walk_values(value, lines=lines, parent_path=path, parent_comment=comment)
         else:
             # A value without a comment inherits the comment of its section.
-            description = comment or said
-            yield Value(path, _default(value), description.replace("|", "&#124;"))
+            description = comment or parent_comment
+            yield ChartValue(path, _format_default(value), description.replace("|", "&#124;"))
 
 
 def _comment(lines: list[str], row: int) -> str:
@@ -70,7 +72,7 @@ def _comment(lines: list[str], row: int) -> str:
     return " ".join(comment_lines)
 
 
-def _default(node: yaml.Node) -> str:
+def _format_default(node: yaml.Node) -> str:
     value = yaml.safe_load(yaml.serialize(node))
     if value in ("", None):
         return ""
@@ -79,4 +81,4 @@ def _default(node: yaml.Node) -> str:
 
 
 if __name__ == "__main__":
-    README.write_text(readme(README.read_text(encoding="utf-8")), encoding="utf-8")
+    README.write_text(render_readme(README.read_text(encoding="utf-8")), encoding="utf-8")

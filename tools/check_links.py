@@ -12,7 +12,7 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from etcd_dr.adapters.manual_search import anchor, sections
+from etcd_dr.adapters.manual_search import anchor, split_sections
 
 ROOT = Path(__file__).resolve().parents[1]
 _FOLDERS = ("charts", "deploy", "docs", "operator", "tests", "tools")
@@ -32,7 +32,7 @@ def links(page: Path) -> list[str]:
 
 def anchors(page: Path) -> set[str]:
     """Return the anchors of a page's headings. Like GitHub, number the repetitions of a heading."""
-    counts = Counter(anchor(section.title) for section in sections("", page.read_text(encoding="utf-8")))
+    counts = Counter(anchor(section.title) for section in split_sections("", page.read_text(encoding="utf-8")))
     return {f"{name}-{number}" if number else name for name, count in counts.items() for number in range(count)}
 
 

@@ -13,15 +13,27 @@ import shutil
 from pathlib import Path
 
 from . import debian_suites
-from .place import Place
-from .process import NotServed, run
+from .install_directory import InstallDirectory
+from .process import ToolError, run
 
 NAME = "chromium"
 SOURCE = f"debian-{NAME}"
 _PACKAGES = ("chromium", "fonts-dejavu-core")
-_NOT_CALLED_LIB = frozenset({"chromium", "chromium-common", "fonts-dejavu-core", "fontconfig-config", "zlib1g"})
+_REQUIRED_WITHOUT_LIB_PREFIX = frozenset(
+    {"chromium", "chromium-common", "fonts-dejavu-core", "fontconfig-config", "zlib1g"}
+)
 # Libraries that the host provides, video drivers, and libraries that only daemons and installers load.
-_LEFT_OUT = ("libc6", "libc-bin", "libcrypt", "libllvm", "libgl1-mesa-dri", "libz3", "libperl", "libpam", "libapt")
+_EXCLUDED_LIBRARIES = (
+    "libc6",
+    "libc-bin",
+    "libcrypt",
+    "libllvm",
+    "libgl1-mesa-dri",
+    "libz3",
+    "libperl",
+    "libpam",
+    "libapt",
+)
 
 _LAUNCHER = """\
 #!/bin/sh
@@ -38,15 +50,15 @@ _FONTS = """\
 """
 
 
-def fetch(install_dir: Place) -> list[Path]:
+def fetch(install_dir: InstallDirectory) -> list[Path]:
     """Unpack Chromium and return a list with the path of its launcher.
 
     Raises ToolError if the download fails or the browser does not run on this machine.
     """
     suite = debian_suites.PROGRAM_SUITE
-    with install_dir.partial() as scratch:
-        apt_env = debian_suites.private_apt(scratch, debian_suites.mirror(), suite=suite)
-        unpacked = debian_suites.download(scratch, apt_env, packages=_needed(apt_env))
+    with install_dir.staging_directory() as scratch:
+        apt_env = debian_suites.set_up_private_apt(scratch, debian_suites.find_mirror(), suite=suite)
+        unpacked = debian_suites.download(scratch, apt_env, packages=_resolve_packages(apt_env))
         (unpacked / "fonts.conf").write_text(_FONTS)
         entry = install_dir.root / f"{NAME}-{suite}"
         shutil.rmtree(entry, ignore_errors=True)
@@ -55,20 +67,20 @@ def fetch(install_dir: Place) -> list[Path]:
         launcher.write_text(_LAUNCHER.format(entry=entry.name))
         program = install_dir.put_program(SOURCE, launcher)
     try:
-        run(program, "--version", seconds=60)
-    except NotServed:
+        run(program, "--version", timeout_seconds=60)
+    except ToolError:
         program.unlink()
         raise
     return [program]
 
 
-def _needed(apt_env: dict[str, str]) -> list[str]:
+def _resolve_packages(apt_env: dict[str, str]) -> list[str]:
     command = ("apt-get", "install", "--simulate", "--no-install-recommends", *_PACKAGES)
-    return needed_of(run(*command, env=apt_env, seconds=60))
+    return select_packages(run(*command, env=apt_env, timeout_seconds=60))
 
 
-def needed_of(apt_output: str) -> list[str]:
+def select_packages(apt_output: str) -> list[str]:
     """Select the packages that the browser needs from the output of `apt-get install --simulate`."""
     names = [line.split()[1] for line in apt_output.splitlines() if line.startswith("Inst ")]
-    libraries = [name for name in names if name.startswith("lib") and not name.startswith(_LEFT_OUT)]
-    return [*(name for name in names if name in _NOT_CALLED_LIB), *libraries]
+    libraries = [name for name in names if name.startswith("lib") and not name.startswith(_EXCLUDED_LIBRARIES)]
+    return [*(name for name in names if name in _REQUIRED_WITHOUT_LIB_PREFIX), *libraries]

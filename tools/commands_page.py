@@ -11,11 +11,11 @@ from collections.abc import Iterator
 
 import click
 
+from etcd_dr.command_aliases import ALIASES
+from etcd_dr.command_parser import Command, Option
 from etcd_dr.commands import ROOT
-from etcd_dr.grammar import Command, Option
-from etcd_dr.habits import ALIASES
 
-from .reference import MANUAL, REFERENCE, linked
+from .reference import MANUAL, REFERENCE, rebase_links
 
 PAGE = REFERENCE / "cli.md"
 
@@ -104,7 +104,7 @@ these commands, etcd-dr prints its own equivalent command without running it.
 
 _OPTION = re.compile(r"(?<![\w-])--?[a-z][\w-]*(?: (?:json\b|[A-Z]{2}[A-Z,/]*|\d+))*")
 """Matches a command-line option in prose, including a value such as FILE."""
-_PAGES = {
+_GUIDES = {
     "snapshot": "how-to/take-a-snapshot",
     "snapshot sign": "how-to/sign-snapshots",
     "snapshot fetch": "how-to/download-a-snapshot",
@@ -139,42 +139,45 @@ _PAGES = {
 """The guide for each command. A subcommand without an entry uses the guide of its group."""
 
 
-def page() -> str:
+def render_page() -> str:
     # NUL temporarily replaces the spaces in an alias, so that the alias is not wrapped across lines.
     names = ", ".join(f"`{name}`".replace(" ", "\0") for name in sorted(ALIASES) if " " in name)
     aliases = textwrap.fill(
         f"etcd-dr accepts these read-only commands from other tools as aliases: {names}.", 120, break_on_hyphens=False
     ).replace("\0", " ")
-    introduction = _INTRODUCTION.format(global_options="\n".join(_everywhere()), aliases=aliases)
-    return introduction + "".join(f"\n{linked(section)}" for section in _sections())
+    introduction = _INTRODUCTION.format(global_options="\n".join(_global_options_table()), aliases=aliases)
+    return introduction + "".join(f"\n{rebase_links(section)}" for section in _sections())
 
 
 def _sections() -> Iterator[str]:
-    for command in ROOT.every():
-        group = command.words.partition(" ")[0]
-        guide = _PAGES.get(command.words) or _PAGES.get(group, "")
+    for command in ROOT.runnable_commands():
+        group = command.full_name.partition(" ")[0]
+        guide = _GUIDES.get(command.full_name) or _GUIDES.get(group, "")
         yield "\n\n".join(_section(command, guide)) + "\n"
 
 
-def _section(command: Command, more: str) -> Iterator[str]:
-    yield f"## {command.words}"
-    yield from told(command)
+def _section(command: Command, guide: str) -> Iterator[str]:
+    yield f"## {command.full_name}"
+    yield from help_paragraphs(command)
     yield "\n".join(["```", *command.examples, "```"])
-    rows = [f"| {_names(param)} | {_description(param)} |" for param in command.own_params]
+    rows = [f"| {_names(param)} | {_description(param)} |" for param in command.local_params]
     if rows:
         yield "\n".join(["| Option | Description |", "| --- | --- |", *rows])
-    if more:
-        title = (MANUAL / f"{more}.md").read_text(encoding="utf-8").partition("\n")[0].removeprefix("# ")
-        yield f"See also: [{title}]({more}.md)"
+    if guide:
+        title = (MANUAL / f"{guide}.md").read_text(encoding="utf-8").partition("\n")[0].removeprefix("# ")
+        yield f"See also: [{title}]({guide}.md)"
 
 
-def told(command: Command) -> list[str]:
+def help_paragraphs(command: Command) -> list[str]:
     """Return the paragraphs of a command's description, with its options formatted as code."""
     paragraphs = (command.help or "").split("\n\n")
-    return [textwrap.fill(_marked(text), 120, break_on_hyphens=False, break_long_words=False) for text in paragraphs]
+    return [
+        textwrap.fill(_format_options_as_code(text), 120, break_on_hyphens=False, break_long_words=False)
+        for text in paragraphs
+    ]
 
 
-def _marked(text: str) -> str:
+def _format_options_as_code(text: str) -> str:
     """Wrap command-line options in backticks, unless they are already inside a code span."""
     parts = " ".join(text.split()).split("`")
     for number in range(0, len(parts), 2):
@@ -190,7 +193,7 @@ def _names(param: click.Parameter) -> str:
 
 
 def _description(param: click.Parameter, *, with_variable: bool = True) -> str:
-    sentences = [_marked(param.help or "")]
+    sentences = [_format_options_as_code(param.help or "")]
     if isinstance(param, Option):
         extra = param.get_help_extra(click.Context(ROOT))
         if "default" in extra:
@@ -202,7 +205,7 @@ def _description(param: click.Parameter, *, with_variable: bool = True) -> str:
     return " ".join(sentences).replace("|", r"\|")
 
 
-def _everywhere() -> Iterator[str]:
+def _global_options_table() -> Iterator[str]:
     yield "| Option | Environment variable | Description |"
     yield "| --- | --- | --- |"
     for param in ROOT.all_params:
@@ -211,4 +214,4 @@ def _everywhere() -> Iterator[str]:
 
 
 if __name__ == "__main__":
-    PAGE.write_text(page(), encoding="utf-8")
+    PAGE.write_text(render_page(), encoding="utf-8")

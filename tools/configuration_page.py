@@ -17,10 +17,10 @@ from pydantic import BaseModel
 from pydantic.fields import FieldInfo
 from pydantic_core import PydanticUndefined
 
-from etcd_dr.config.durations import duration_text
+from etcd_dr.config.durations import format_config_duration
 from etcd_dr.config.model import Config
 
-from .reference import REFERENCE, descriptions, inner_model, one_line, without_none
+from .reference import REFERENCE, field_docstrings, inner_model, one_line, unwrap_type
 
 PAGE = REFERENCE / "configuration.md"
 
@@ -63,7 +63,7 @@ On this page, sections with only a few settings are listed in the table of their
 example, `log.level` refers to the `level` key in the `log` section.
 """
 
-_FEW_ROWS = 7
+_MAX_INLINE_ROWS = 7
 """A section with at most this many rows is included in the table of its parent section."""
 
 EXAMPLE = """\
@@ -87,7 +87,7 @@ encryption:
 """
 
 
-def page() -> str:
+def render_page() -> str:
     parts = [_INTRODUCTION.format(example=EXAMPLE)]
     parts += ["\n".join(_section_lines(path, model)) for path, model in _sections("", Config)]
     return "\n".join(parts)
@@ -96,28 +96,26 @@ def page() -> str:
 def _sections(path: str, model: type[BaseModel]) -> Iterator[tuple[str, type[BaseModel]]]:
     """Yield the path and the model of each section that gets its own table."""
     yield path, model
-    for inner_path, inner in _sections_within(path, model):
+    for inner_path, inner in _subsections(path, model):
         if _has_own_table(inner):
             yield from _sections(inner_path, inner)
         else:
             yield from itertools.islice(_sections(inner_path, inner), 1, None)
 
 
-def _sections_within(path: str, model: type[BaseModel]) -> Iterator[tuple[str, type[BaseModel]]]:
+def _subsections(path: str, model: type[BaseModel]) -> Iterator[tuple[str, type[BaseModel]]]:
     for name, field in model.model_fields.items():
         if (inner := inner_model(field.annotation)) is not None:
-            yield _below(path, name, field), inner
+            yield _field_path(path, name, field), inner
 
 
-def _below(path: str, name: str, field: FieldInfo) -> str:
-    suffix = (
-        "[]" if typing.get_origin(without_none(field.annotation)) is tuple and inner_model(field.annotation) else ""
-    )
+def _field_path(path: str, name: str, field: FieldInfo) -> str:
+    suffix = "[]" if typing.get_origin(unwrap_type(field.annotation)) is tuple and inner_model(field.annotation) else ""
     return f"{path}.{name}{suffix}".removeprefix(".")
 
 
 def _has_own_table(model: type[BaseModel]) -> bool:
-    return len(list(_rows("", "", model))) > _FEW_ROWS
+    return len(list(_rows("", "", model))) > _MAX_INLINE_ROWS
 
 
 def _section_lines(path: str, model: type[BaseModel]) -> Iterator[str]:
@@ -134,12 +132,12 @@ def _section_lines(path: str, model: type[BaseModel]) -> Iterator[str]:
 
 def _rows(table: str, path: str, model: type[BaseModel]) -> Iterator[str]:
     """Yield the table rows of a section. `path` is the section's path relative to the table."""
-    docstrings = descriptions(model)
+    docstrings = field_docstrings(model)
     for name, field in model.model_fields.items():
-        key = _below(path, name, field)
+        key = _field_path(path, name, field)
         description = one_line(docstrings.get(name, ""))
         inner = inner_model(field.annotation)
-        kind = _kind(field)
+        kind = _format_type(field)
         has_own_table = inner is not None and _has_own_table(inner)
         if has_own_table:
             kind = f"[{kind}](#{re.sub(r'[^a-z0-9_-]', '', f'{table}{key}')})"
@@ -148,25 +146,25 @@ def _rows(table: str, path: str, model: type[BaseModel]) -> Iterator[str]:
             description = (
                 description if description and key.endswith("[]") else f"{section_docstring} {description}".strip()
             )
-        cells = (f"`{key}`", kind, _default(field), description)
+        cells = (f"`{key}`", kind, _format_default(field), description)
         yield f"| {' | '.join(cell.replace('|', '&#124;') for cell in cells)} |"
         if inner is not None and not has_own_table:
             yield from _rows(table, key, inner)
 
 
-def _kind(field: FieldInfo) -> str:
-    annotation = without_none(field.annotation)
+def _format_type(field: FieldInfo) -> str:
+    annotation = unwrap_type(field.annotation)
     origin = typing.get_origin(annotation)
     if origin is Literal:
         return ", ".join(f"`{value}`" for value in typing.get_args(annotation))
     if origin is tuple:
-        return f"list of {_word(without_none(typing.get_args(annotation)[0]))}s"
+        return f"list of {_type_name(unwrap_type(typing.get_args(annotation)[0]))}s"
     if origin is dict:
         return "mapping"
-    return _word(annotation) + _bounds(field)
+    return _type_name(annotation) + _format_bounds(field)
 
 
-def _word(annotation: Any) -> str:
+def _type_name(annotation: Any) -> str:
     type_names: Mapping[Any, str] = {str: "text", int: "number", float: "number", bool: "true, false", Path: "file"}
     if inner_model(annotation) is not None:
         return "section"
@@ -175,7 +173,7 @@ def _word(annotation: Any) -> str:
     )
 
 
-def _bounds(field: FieldInfo) -> str:
+def _format_bounds(field: FieldInfo) -> str:
     bounds = {}
     for constraint in field.metadata:
         bounds |= {name: getattr(constraint, name) for name in ("ge", "gt", "le") if hasattr(constraint, name)}
@@ -190,7 +188,7 @@ def _bounds(field: FieldInfo) -> str:
     return text
 
 
-def _default(field: FieldInfo) -> str:
+def _format_default(field: FieldInfo) -> str:
     if field.is_required():
         return "**required**"
     value = field.get_default(call_default_factory=True)
@@ -199,9 +197,9 @@ def _default(field: FieldInfo) -> str:
     if isinstance(value, BaseModel):
         return ""
     if isinstance(value, timedelta):
-        return f"`{duration_text(value)}`"
+        return f"`{format_config_duration(value)}`"
     return f"`{str(value).lower() if isinstance(value, bool) else value}`"
 
 
 if __name__ == "__main__":
-    PAGE.write_text(page(), encoding="utf-8")
+    PAGE.write_text(render_page(), encoding="utf-8")

@@ -21,13 +21,13 @@ from io import BytesIO
 from pathlib import Path
 from typing import IO
 
-from etcd_dr.adapters.packed_program import this_architecture
+from etcd_dr.adapters.release_archive import local_architecture
 
-ARCHITECTURE = this_architecture()
+ARCHITECTURE = local_architecture()
 _PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 _OCI = "application/vnd.oci.image"
 # This is hatchling's default if SOURCE_DATE_EPOCH is unset. GNU tar warns about timestamps from 1970.
-SAME_TIME = 1580601600
+DEFAULT_MTIME = 1580601600
 
 
 def pack_programs(target: Path, *, name: str, programs: Iterable[Path]) -> Path:
@@ -51,7 +51,7 @@ def pack(
     name: str,
     layers: Sequence[Mapping[str, Path]],
     config: Mapping[str, object],
-    time: int | None = SAME_TIME,
+    mtime: int | None = DEFAULT_MTIME,
     level: int = 0,
 ) -> Path:
     """Write an image to `target`. Each layer maps paths in the image to local files or directories.
@@ -60,15 +60,15 @@ def pack(
     None to preserve their times. `level` is the gzip level of the layers, and 0 disables compression.
     """
     with tempfile.TemporaryDirectory(dir=target.parent) as scratch, tarfile.open(target, mode="w") as image:
-        added_layers = [_add_layer(image, files, scratch=Path(scratch), time=time, level=level) for files in layers]
+        added_layers = [_add_layer(image, files, scratch=Path(scratch), mtime=mtime, level=level) for files in layers]
         image_config = {
-            "created": datetime.fromtimestamp(time or SAME_TIME, tz=UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+            "created": datetime.fromtimestamp(mtime or DEFAULT_MTIME, tz=UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
             "architecture": ARCHITECTURE,
             "os": "linux",
             "config": config,
             "rootfs": {"type": "layers", "diff_ids": [diff_id for _, diff_id in added_layers]},
         }
-        config_descriptor = _add_json(image, image_config, kind=f"{_OCI}.config.v1+json")
+        config_descriptor = _add_json(image, image_config, media_type=f"{_OCI}.config.v1+json")
         manifest = {
             "schemaVersion": 2,
             "mediaType": f"{_OCI}.manifest.v1+json",
@@ -79,26 +79,26 @@ def pack(
             "io.containerd.image.name": name,
             "org.opencontainers.image.ref.name": name.rpartition(":")[2],
         }
-        manifest_descriptor = _add_json(image, manifest, kind=f"{_OCI}.manifest.v1+json") | {
+        manifest_descriptor = _add_json(image, manifest, media_type=f"{_OCI}.manifest.v1+json") | {
             "annotations": name_annotations
         }
         index = {"schemaVersion": 2, "mediaType": f"{_OCI}.index.v1+json", "manifests": [manifest_descriptor]}
-        paths = [_path(layer) for layer, _ in added_layers]
+        paths = [_blob_path(layer) for layer, _ in added_layers]
         for path, content in {
             "index.json": index,
-            "manifest.json": [{"Config": _path(config_descriptor), "RepoTags": [name], "Layers": paths}],
+            "manifest.json": [{"Config": _blob_path(config_descriptor), "RepoTags": [name], "Layers": paths}],
             "oci-layout": {"imageLayoutVersion": "1.0.0"},
         }.items():
-            _add(image, path, BytesIO(json.dumps(content).encode()))
+            _add_file(image, path, BytesIO(json.dumps(content).encode()))
     return target
 
 
-def shared_libraries(programs: Iterable[Path], *, beside: Path | None = None) -> dict[str, Path]:
+def shared_libraries(programs: Iterable[Path], *, library_dir: Path | None = None) -> dict[str, Path]:
     """Return the shared libraries that the binaries depend on, keyed by path.
 
     Libraries in `library_dir` take precedence over the system's libraries.
     """
-    environ = {**os.environ, "LD_LIBRARY_PATH": str(beside)} if beside else None
+    environ = {**os.environ, "LD_LIBRARY_PATH": str(library_dir)} if library_dir else None
     result = subprocess.run(["ldd", *programs], env=environ, capture_output=True, text=True, check=False)
     output = result.stdout
     if "statically linked" in output:
@@ -110,14 +110,14 @@ def shared_libraries(programs: Iterable[Path], *, beside: Path | None = None) ->
 
 
 def _add_layer(
-    image: tarfile.TarFile, files: Mapping[str, Path], *, scratch: Path, time: int | None, level: int
+    image: tarfile.TarFile, files: Mapping[str, Path], *, scratch: Path, mtime: int | None, level: int
 ) -> tuple[dict[str, object], str]:
     """Add a layer to the image, and return its OCI descriptor and the digest of its uncompressed content."""
 
     def normalize_metadata(member: tarfile.TarInfo) -> tarfile.TarInfo:
         member.uid = member.gid = 0
         member.uname = member.gname = "root"
-        member.mtime = member.mtime if time is None else time
+        member.mtime = member.mtime if mtime is None else mtime
         if not member.mode & 0o1000:  # Preserve the mode of sticky directories such as /tmp.
             member.mode = 0o755 if member.isdir() or member.mode & 0o100 else 0o644
         return member
@@ -132,33 +132,33 @@ def _add_layer(
         layer.seek(0)
         diff_id = f"sha256:{hashlib.file_digest(layer, 'sha256').hexdigest()}"
         if not level:
-            return _add_blob(image, layer, kind=f"{_OCI}.layer.v1.tar"), diff_id
+            return _add_blob(image, layer, media_type=f"{_OCI}.layer.v1.tar"), diff_id
         layer.seek(0)
         with gzip.GzipFile("", "wb", level, compressed, mtime=0) as compressor:
             while block := layer.read(1 << 20):
                 compressor.write(block)
-        return _add_blob(image, compressed, kind=f"{_OCI}.layer.v1.tar+gzip"), diff_id
+        return _add_blob(image, compressed, media_type=f"{_OCI}.layer.v1.tar+gzip"), diff_id
 
 
-def _add_json(image: tarfile.TarFile, content: object, *, kind: str) -> dict[str, object]:
-    return _add_blob(image, BytesIO(json.dumps(content).encode()), kind=kind)
+def _add_json(image: tarfile.TarFile, content: object, *, media_type: str) -> dict[str, object]:
+    return _add_blob(image, BytesIO(json.dumps(content).encode()), media_type=media_type)
 
 
-def _add_blob(image: tarfile.TarFile, content: IO[bytes], *, kind: str) -> dict[str, object]:
+def _add_blob(image: tarfile.TarFile, content: IO[bytes], *, media_type: str) -> dict[str, object]:
     """Add a content-addressed blob to the image and return its OCI descriptor."""
     content.seek(0)
     # typeshed requires a buffered reader.
     digest = hashlib.file_digest(content, "sha256").hexdigest()  # type: ignore[arg-type]
-    descriptor = {"mediaType": kind, "digest": f"sha256:{digest}", "size": content.seek(0, 2)}
-    _add(image, _path(descriptor), content)
+    descriptor = {"mediaType": media_type, "digest": f"sha256:{digest}", "size": content.seek(0, 2)}
+    _add_file(image, _blob_path(descriptor), content)
     return descriptor
 
 
-def _path(blob: Mapping[str, object]) -> str:
+def _blob_path(blob: Mapping[str, object]) -> str:
     return f"blobs/{str(blob['digest']).replace(':', '/')}"
 
 
-def _add(image: tarfile.TarFile, path: str, content: IO[bytes]) -> None:
+def _add_file(image: tarfile.TarFile, path: str, content: IO[bytes]) -> None:
     member = tarfile.TarInfo(path)
     member.size = content.seek(0, 2)
     content.seek(0)

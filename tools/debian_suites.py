@@ -12,8 +12,8 @@ from __future__ import annotations
 import os
 from pathlib import Path
 
-from .place import Place
-from .process import NotServed, run
+from .install_directory import InstallDirectory
+from .process import ToolError, run
 
 # These suites provide etcd 3.4, 3.5.16 and a current 3.5. The actual version is read from the binary.
 ETCD_SUITES = ("bookworm", "trixie", "sid")
@@ -38,7 +38,7 @@ MONITORING_PROGRAMS = {
 # Maps a program to the package and file name of a library that the host may lack. The library is copied to lib/.
 LIBRARIES = {"sshd": ("libwrap0", "libwrap.so.0")}
 
-_PROGRAM_PLACES = ("usr/bin", "usr/sbin", "bin", "usr/lib/openssh/regress/misc/sk-dummy")
+_PROGRAM_DIRS = ("usr/bin", "usr/sbin", "bin", "usr/lib/openssh/regress/misc/sk-dummy")
 _KEYRINGS = (
     Path("/usr/share/keyrings/debian-archive-keyring.pgp"),
     Path("/usr/share/keyrings/debian-archive-keyring.gpg"),
@@ -73,68 +73,72 @@ Components: main
 """
 
 
-def mirror() -> str:
+def find_mirror() -> str:
     """Return the URL of the host's Debian mirror. Raises ToolError if apt has no Debian repository."""
     targets = run("apt-get", "indextargets", "--no-release-info", "--format", "$(RELEASE) $(COMPONENT) $(REPO_URI)")
     for target in targets.splitlines():
         release, component, address = target.split(" ", 2)
         if release in _DEBIAN_RELEASES and component == "main":
             return address
-    raise NotServed("apt is not configured with a Debian repository on this machine")
+    raise ToolError("apt is not configured with a Debian repository on this machine")
 
 
-def fetch(install_dir: Place, suite: str, *, archive: str, with_etcd: bool, programs: tuple[str, ...]) -> list[Path]:
+def fetch(
+    install_dir: InstallDirectory, suite: str, *, archive: str, with_etcd: bool, programs: tuple[str, ...]
+) -> list[Path]:
     """Install `programs`, and optionally etcd, from one Debian suite. Return the installed paths."""
     package_by_program = PROGRAMS | MONITORING_PROGRAMS
     program_packages = {package_by_program[name] for name in programs} | {
         LIBRARIES[name][0] for name in programs if name in LIBRARIES
     }
     packages = [*(["etcd-server", "etcd-client"] if with_etcd else []), *sorted(program_packages)]
-    with install_dir.partial() as scratch:
+    with install_dir.staging_directory() as scratch:
         unpacked = _download(scratch, archive, suite=suite, packages=packages)
         for name in programs:
-            if name in LIBRARIES and (library := _library(unpacked, LIBRARIES[name][1])) is not None:
+            if name in LIBRARIES and (library := _find_library(unpacked, LIBRARIES[name][1])) is not None:
                 install_dir.put_library(library)
         entries = [
             install_dir.put_program(f"debian-{name}", program)
             for name in programs
-            if (program := _program(unpacked, name)) is not None
+            if (program := _find_program(unpacked, name)) is not None
         ]
         if with_etcd:
             entries.append(
-                install_dir.put_etcd(f"debian-{suite}", scratch=scratch, find=lambda name: _program(unpacked, name))
+                install_dir.put_etcd(
+                    f"debian-{suite}", scratch=scratch, find=lambda name: _find_program(unpacked, name)
+                )
             )
         return entries
 
 
-def _program(unpacked: Path, name: str) -> Path | None:
-    candidates = (unpacked / directory / name for directory in _PROGRAM_PLACES)
+def _find_program(unpacked: Path, name: str) -> Path | None:
+    candidates = (unpacked / directory / name for directory in _PROGRAM_DIRS)
     return next((path for path in candidates if path.is_file()), None)
 
 
-def _library(unpacked: Path, name: str) -> Path | None:
+def _find_library(unpacked: Path, name: str) -> Path | None:
     """Return the path of a library's soname symlink, or None if it is missing."""
     return next(unpacked.glob(f"usr/lib/*/{name}"), None) or next(unpacked.glob(f"lib/*/{name}"), None)
 
 
 def _download(scratch: Path, archive: str, *, suite: str, packages: list[str]) -> Path:
-    return download(scratch, private_apt(scratch, archive, suite=suite), packages=packages)
+    return download(scratch, set_up_private_apt(scratch, archive, suite=suite), packages=packages)
 
 
-def private_apt(scratch: Path, archive: str, *, suite: str) -> dict[str, str]:
+def set_up_private_apt(scratch: Path, archive: str, *, suite: str) -> dict[str, str]:
     """Set up an isolated apt for one suite in `scratch`, update its lists and return its environment variables."""
     state = scratch / "apt"
     (state / "lists" / "partial").mkdir(parents=True)
     (state / "cache" / "archives" / "partial").mkdir(parents=True)
-    (state / "suite.sources").write_text(source_of_suite(archive, suite))
+    (state / "suite.sources").write_text(apt_source_entry(archive, suite))
     (state / "apt.conf").write_text(_APT_CONF.format(state=state))
     apt_env = {**os.environ, "APT_CONFIG": str(state / "apt.conf"), "LC_ALL": "C"}
     # Without this option, apt only prints a warning and exits with status 0 if it cannot fetch a suite.
-    run("apt-get", "update", "-o", "APT::Update::Error-Mode=any", env=apt_env, seconds=180)
+    run("apt-get", "update", "-o", "APT::Update::Error-Mode=any", env=apt_env, timeout_seconds=180)
     return apt_env
 
 
-def source_of_suite(archive: str, suite: str) -> str:
+def apt_source_entry(archive: str, suite: str) -> str:
     """Return the apt sources entry for a suite, using the host's Debian keyring."""
     keyring = next((f"Signed-By: {path}\n" for path in _KEYRINGS if path.exists()), "")
     return _SOURCE.format(mirror=archive, suite=suite) + keyring
@@ -145,7 +149,7 @@ def download(scratch: Path, apt_env: dict[str, str], *, packages: list[str]) -> 
     download_dir = scratch / "packages"
     unpacked = scratch / "unpacked"
     download_dir.mkdir()
-    run("apt-get", "download", *packages, cwd=download_dir, env=apt_env, seconds=300)
+    run("apt-get", "download", *packages, cwd=download_dir, env=apt_env, timeout_seconds=300)
     for package in download_dir.glob("*.deb"):
         run("dpkg-deb", "--extract", package, unpacked)
     return unpacked

@@ -24,12 +24,12 @@ import time
 from collections.abc import Iterator, Mapping
 from pathlib import Path
 
-from .go_modules import build_kubernetes, is_installed, require_kubernetes
-from .place import Place, shared_cache
-from .process import NotServed, run, say
+from .go_modules import build_kubernetes, init_kubernetes_module, is_go_installed
+from .install_directory import InstallDirectory, shared_cache
+from .process import ToolError, log, run
 
-PROGRAM = "kube-apiserver"
-CONTROLLERS = "kube-controller-manager"
+API_SERVER = "kube-apiserver"
+CONTROLLER_MANAGER = "kube-controller-manager"
 # This version matches the client library (kubernetes 37) and the kubectl from `make tools`.
 MINOR = "1.37"
 _PROJECT = Path(__file__).resolve().parents[1]
@@ -39,25 +39,25 @@ def find(environ: Mapping[str, str]) -> Path | None:
     """Return the path of kube-apiserver, decompressing it if necessary, or None if it is unavailable."""
     assets = environ.get("KUBEBUILDER_ASSETS")
     if assets:
-        program = Path(assets) / PROGRAM
+        program = Path(assets) / API_SERVER
         return program if program.exists() else None
-    built = shared_cache(environ) / "envtest" / PROGRAM
+    built = shared_cache(environ) / "envtest" / API_SERVER
     if built.exists():
         return built
-    return _unpacked(environ)
+    return _unpack(environ)
 
 
-def find_clusters(environ: Mapping[str, str]) -> Iterator[Path]:
+def find_control_plane_dirs(environ: Mapping[str, str]) -> Iterator[Path]:
     """Yield the directories that contain both kube-apiserver and kube-controller-manager, in search order.
 
     Compressed binaries are unpacked only if the iteration reaches them.
     """
     assets = environ.get("KUBEBUILDER_ASSETS")
     for directory in (Path(assets) if assets else None, shared_cache(environ) / "envtest"):
-        if directory is not None and (directory / PROGRAM).exists() and (directory / CONTROLLERS).exists():
+        if directory is not None and (directory / API_SERVER).exists() and (directory / CONTROLLER_MANAGER).exists():
             yield directory
-    server = _unpacked(environ)
-    controllers = _unpacked(environ, CONTROLLERS)
+    server = _unpack(environ)
+    controllers = _unpack(environ, CONTROLLER_MANAGER)
     if server is not None and controllers is not None:
         yield server.parent
 
@@ -67,24 +67,26 @@ def build(cache: Path) -> Path:
 
     The build takes about ten minutes on two CPUs.
     """
-    install_dir = Place(cache)
-    with install_dir.held(), install_dir.partial() as scratch:
-        version = require_kubernetes(scratch, MINOR)
+    install_dir = InstallDirectory(cache)
+    with install_dir.lock(), install_dir.staging_directory() as scratch:
+        version = init_kubernetes_module(scratch, MINOR)
         # Build both programs before installing either, so that a failed build cannot leave mismatched versions.
-        server, controllers = (build_kubernetes(scratch, name, version=version) for name in (PROGRAM, CONTROLLERS))
-        controllers.replace(cache / CONTROLLERS)
-        return server.replace(cache / PROGRAM)
+        server, controllers = (
+            build_kubernetes(scratch, name, version=version) for name in (API_SERVER, CONTROLLER_MANAGER)
+        )
+        controllers.replace(cache / CONTROLLER_MANAGER)
+        return server.replace(cache / API_SERVER)
 
 
-def _unpacked(environ: Mapping[str, str], name: str = PROGRAM) -> Path | None:
-    install_dir = Place(Path(environ.get("ETCD_DR_TOOLS_DIR") or _PROJECT / ".tools"))
+def _unpack(environ: Mapping[str, str], name: str = API_SERVER) -> Path | None:
+    install_dir = InstallDirectory(Path(environ.get("ETCD_DR_TOOLS_DIR") or _PROJECT / ".tools"))
     program = install_dir.root / "envtest" / name
     compressed = Path(environ.get("ETCD_DR_TEST_ENVTEST_DIR") or _PROJECT.parent / "shared" / "envtest") / f"{name}.xz"
     if program.exists():
         return program
     if not compressed.exists():
         return None
-    with install_dir.held(), install_dir.partial() as scratch:
+    with install_dir.lock(), install_dir.staging_directory() as scratch:
         program.parent.mkdir(exist_ok=True)
         with lzma.open(compressed) as source, (scratch / name).open("wb") as target:
             shutil.copyfileobj(source, target, 1 << 20)
@@ -95,26 +97,26 @@ def _unpacked(environ: Mapping[str, str], name: str = PROGRAM) -> Path | None:
 def main() -> int:
     """Print the paths of the two programs, or build them if either is missing or `--build` is specified."""
     server = find(os.environ)
-    directory = next(find_clusters(os.environ), None)
+    directory = next(find_control_plane_dirs(os.environ), None)
     if server is not None and directory is not None and "--build" not in sys.argv[1:]:
-        for program in (server, directory / CONTROLLERS):
-            say(f"{program.name}: {run(program, '--version', seconds=60).strip()} at {program}")
+        for program in (server, directory / CONTROLLER_MANAGER):
+            log(f"{program.name}: {run(program, '--version', timeout_seconds=60).strip()} at {program}")
         return 0
-    if not is_installed():
-        missing = PROGRAM if server is None else CONTROLLERS
-        say(
+    if not is_go_installed():
+        missing = API_SERVER if server is None else CONTROLLER_MANAGER
+        log(
             f"cannot find {missing}, and Go is not installed. Set KUBEBUILDER_ASSETS to a directory that contains "
-            f"{PROGRAM} and {CONTROLLERS}."
+            f"{API_SERVER} and {CONTROLLER_MANAGER}."
         )
         return 1
-    say(f"building the latest {PROGRAM} and {CONTROLLERS} {MINOR} (about 10 minutes)")
+    log(f"building the latest {API_SERVER} and {CONTROLLER_MANAGER} {MINOR} (about 10 minutes)")
     started_at = time.monotonic()
     try:
         program = build(shared_cache(os.environ) / "envtest")
-    except NotServed as error:
-        say(f"{PROGRAM}: {error}")
+    except ToolError as error:
+        log(f"{API_SERVER}: {error}")
         return 1
-    say(f"{PROGRAM} and {CONTROLLERS}: {program.parent} ({time.monotonic() - started_at:.0f} s)")
+    log(f"{API_SERVER} and {CONTROLLER_MANAGER}: {program.parent} ({time.monotonic() - started_at:.0f} s)")
     return 0
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from etcd_dr.commands import ROOT
 from etcd_dr.errors import STATUSES, EtcdDrError
 
-from .commands_page import told
+from .commands_page import help_paragraphs
 from .reference import REFERENCE
 
 PAGE = REFERENCE / "exit-statuses.md"
@@ -47,14 +47,14 @@ it may be temporary, and the same command may succeed later.
 """
 
 
-def page() -> str:
+def render_page() -> str:
     return _INTRODUCTION.format(
         statuses=_table(
             "Status | Meaning | Action",
             (f"{code} | {' | '.join(map(_one_line, cells))}" for code, cells in STATUSES.items()),
         ),
-        commands=_table("Command | Exit status", _of_commands()),
-        errors=_table("Code | Status | Retryable | Cause", _of_errors(EtcdDrError)),
+        commands=_table("Command | Exit status", _command_rows()),
+        errors=_table("Code | Status | Retryable | Cause", _error_rows(EtcdDrError)),
     )
 
 
@@ -62,19 +62,19 @@ def _table(header: str, rows: Iterator[str]) -> str:
     return "\n".join([f"| {header} |", re.sub(r"[^|]+", " --- ", f"|{header}|"), *(f"| {row} |" for row in rows)])
 
 
-def _of_commands() -> Iterator[str]:
-    for command in ROOT.every():
-        for paragraph in told(command):
+def _command_rows() -> Iterator[str]:
+    for command in ROOT.runnable_commands():
+        for paragraph in help_paragraphs(command):
             if paragraph.startswith("Exit status"):
-                yield f"`{command.words}` | {re.sub('^Exit status:? ', '', _one_line(paragraph))}"
+                yield f"`{command.full_name}` | {re.sub('^Exit status:? ', '', _one_line(paragraph))}"
 
 
-def _of_errors(base: type[EtcdDrError]) -> Iterator[str]:
+def _error_rows(base: type[EtcdDrError]) -> Iterator[str]:
     for error_class in base.__subclasses__():
         retryable = "yes" if error_class.retryable else ""
         cause = _one_line(inspect.getdoc(error_class) or "")
         yield f"`{error_class.code}` | {error_class.exit_status} | {retryable} | {cause}"
-        yield from _of_errors(error_class)
+        yield from _error_rows(error_class)
 
 
 def _one_line(text: str) -> str:
@@ -82,4 +82,4 @@ def _one_line(text: str) -> str:
 
 
 if __name__ == "__main__":
-    PAGE.write_text(page(), encoding="utf-8")
+    PAGE.write_text(render_page(), encoding="utf-8")

@@ -9,15 +9,15 @@ import re
 from collections.abc import Iterable
 
 from etcd_dr.adapters.manual import Manual
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
-from etcd_dr.domain.health.doctor import FORMER
-from etcd_dr.domain.health.findings.evaluation import codes_of
-from etcd_dr.domain.health.findings.rule import Code
-from etcd_dr.domain.health.upgrade_survey import UpgradeSurvey
-from etcd_dr.domain.nodes.bundled_etcd import releases
+from etcd_dr.domain.health.doctor import LEGACY_CODES
+from etcd_dr.domain.health.findings.evaluation import finding_codes
+from etcd_dr.domain.health.findings.rule import FindingCode
+from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
+from etcd_dr.domain.nodes.bundled_etcd import release_rows
 
-from .reference import MANUAL, REFERENCE, linked
+from .reference import MANUAL, REFERENCE, rebase_links
 
 PAGE = REFERENCE / "findings.md"
 RELEASES_PAGE = REFERENCE / "etcd-releases.md"
@@ -44,7 +44,7 @@ _RELEASES = """# etcd versions in Kubernetes, Talos, k3s and RKE2
 """
 
 
-def codes_table(codes: Iterable[Code]) -> str:
+def codes_table(codes: Iterable[FindingCode]) -> str:
     """Return a Markdown table of finding codes, with each `etcd-dr docs PAGE` command replaced by a link."""
     rows = [f"| `{code.name}` | {code.severity} | {code.symptom} | {code.remedy} |" for code in codes]
     table = "\n".join(["| Code | Severity | Meaning | Action |", "| --- | --- | --- | --- |", *rows])
@@ -57,12 +57,12 @@ def codes_table(codes: Iterable[Code]) -> str:
     return re.sub(r"`?etcd-dr docs ([\w/-]+)`?", link, table)
 
 
-def page() -> str:
-    cluster = codes_of(ClusterRound)
-    hosts = codes_of(HostsObservation)
-    talos = codes_of(TalosObservation)
+def render_page() -> str:
+    cluster = finding_codes(ClusterCheck)
+    hosts = finding_codes(HostsObservation)
+    talos = finding_codes(TalosObservation)
     both = hosts.keys() & talos.keys()
-    former = {code.name for code in FORMER}
+    former = {code.name for code in LEGACY_CODES}
     sections = {
         "Cluster": (
             (
@@ -82,7 +82,7 @@ def page() -> str:
                 "Findings that `etcd-dr upgrade check` reports in addition to the codes above. See "
                 "[Upgrade etcd](how-to/upgrade-etcd.md)."
             ),
-            codes_of(UpgradeSurvey).keys() - cluster.keys() - hosts.keys() - talos.keys(),
+            finding_codes(UpgradeFacts).keys() - cluster.keys() - hosts.keys() - talos.keys(),
         ),
         "Former codes": (
             (
@@ -94,17 +94,17 @@ def page() -> str:
     }
     parts = [_INTRODUCTION]
     for title, (introduction, names) in sections.items():
-        table = codes_table(code for name, code in codes_of().items() if name in names)
+        table = codes_table(code for name, code in finding_codes().items() if name in names)
         parts.append(f"## {title}\n\n{introduction}\n\n{table}\n")
-    return linked("\n".join(parts))
+    return rebase_links("\n".join(parts))
 
 
-def releases_page() -> str:
+def render_releases_page() -> str:
     """Return the page that lists the etcd version of each Kubernetes distribution release."""
-    rows = "\n".join(f"| {release} | {etcd} |" for release, etcd in releases())
+    rows = "\n".join(f"| {release} | {etcd} |" for release, etcd in release_rows())
     return f"{_RELEASES}\n| Release | etcd version |\n| --- | --- |\n{rows}\n"
 
 
 if __name__ == "__main__":
-    PAGE.write_text(page(), encoding="utf-8")
-    RELEASES_PAGE.write_text(releases_page(), encoding="utf-8")
+    PAGE.write_text(render_page(), encoding="utf-8")
+    RELEASES_PAGE.write_text(render_releases_page(), encoding="utf-8")

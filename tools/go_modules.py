@@ -14,8 +14,8 @@ import re
 import shutil
 from pathlib import Path
 
-from .place import Place
-from .process import NotServed, run, say
+from .install_directory import InstallDirectory
+from .process import ToolError, log, run
 
 ETCD_MINORS = ("3.6", "3.7")
 _SERVER = "go.etcd.io/etcd/server/v3"
@@ -23,35 +23,35 @@ _CTL = "go.etcd.io/etcd/etcdctl/v3"
 _UTL = "go.etcd.io/etcd/etcdutl/v3"
 _AGE = "filippo.io/age"
 _KUBERNETES = "k8s.io/kubernetes"
-_BUILD_SECONDS = 1800
-_KUBERNETES_SECONDS = 3600
+_BUILD_TIMEOUT_SECONDS = 1800
+_KUBERNETES_TIMEOUT_SECONDS = 3600
 
 
-def is_installed() -> bool:
+def is_go_installed() -> bool:
     return shutil.which("go") is not None
 
 
-def fetch_etcd(install_dir: Place, minor: str, *, cache: Place) -> Path:
+def fetch_etcd(install_dir: InstallDirectory, minor: str, *, cache: InstallDirectory) -> Path:
     """Install etcd, etcdctl and etcdutl from the latest release of a minor version such as `3.6`.
 
     An uncached build takes one to three minutes. If the module proxy is unavailable, the latest cached build is used.
     """
-    with cache.held(), cache.partial() as scratch:
-        built = cache.given_by(minor)
+    with cache.lock(), cache.staging_directory() as scratch:
+        built = cache.installed_from(minor)
         try:
             version = newest_release(_SERVER, minor, cwd=scratch)
-        except NotServed:
+        except ToolError:
             if built is None:
                 raise
         else:
             if built is None or built.name != f"etcd-{version.removeprefix('v')}":
-                say(f"building etcd {version} (1 to 3 minutes; the result is cached for all clones)")
+                log(f"building etcd {version} (1 to 3 minutes; the result is cached for all clones)")
                 built = _build_etcd(cache, minor, version=version, scratch=scratch)
     return install_dir.link_directory(f"go-{minor}", built)
 
 
-def _build_etcd(cache: Place, minor: str, *, version: str, scratch: Path) -> Path:
-    _scratch_module(scratch, *(f"{module}@{version}" for module in (_SERVER, _CTL, _UTL)))
+def _build_etcd(cache: InstallDirectory, minor: str, *, version: str, scratch: Path) -> Path:
+    _init_module(scratch, *(f"{module}@{version}" for module in (_SERVER, _CTL, _UTL)))
     # By default, Go would name the etcd binary `server`, after its module path.
     _build(scratch, "-o", "etcd", _SERVER)
     _build(scratch, "-o", "etcdctl", _CTL)
@@ -59,10 +59,10 @@ def _build_etcd(cache: Place, minor: str, *, version: str, scratch: Path) -> Pat
     return cache.put_etcd(minor, scratch=scratch, find=lambda name: scratch / name)
 
 
-def build_age(install_dir: Place) -> list[Path]:
+def build_age(install_dir: InstallDirectory) -> list[Path]:
     """Build and install age and age-keygen."""
-    with install_dir.partial() as scratch:
-        _scratch_module(scratch, f"{_AGE}@latest")
+    with install_dir.staging_directory() as scratch:
+        _init_module(scratch, f"{_AGE}@latest")
         entries = []
         for name in ("age", "age-keygen"):
             _build(scratch, "-o", name, f"{_AGE}/cmd/{name}")
@@ -70,7 +70,7 @@ def build_age(install_dir: Place) -> list[Path]:
         return entries
 
 
-def require_kubernetes(scratch: Path, minor: str) -> str:
+def init_kubernetes_module(scratch: Path, minor: str) -> str:
     """Create a Go module in `scratch` that builds the latest Kubernetes release of `minor`. Return the version.
 
     The Kubernetes module has `replace` directives for its staging directories, which work only in a main module. The
@@ -78,7 +78,7 @@ def require_kubernetes(scratch: Path, minor: str) -> str:
     """
     run("go", "mod", "init", "tools.invalid/scratch", cwd=scratch)
     version = newest_release(_KUBERNETES, minor, cwd=scratch)
-    module = source_of(scratch, _KUBERNETES, version)
+    module = fetch_source(scratch, _KUBERNETES, version)
     staging_version = f"v0{version.removeprefix('v1')}"  # k8s.io/api v0.37.2 belongs to Kubernetes v1.37.2
     lines = []
     for line in (module / "go.mod").read_text().splitlines():
@@ -100,44 +100,44 @@ def build_kubernetes(scratch: Path, program: str, *, version: str) -> Path:
     version_info = {"gitVersion": version, "gitMajor": major, "gitMinor": minor}
     packages = ("k8s.io/component-base/version", "k8s.io/client-go/pkg/version")
     version_flags = [f"-X {package}.{name}={value}" for package in packages for name, value in version_info.items()]
-    build_without_c(
-        scratch, f"{_KUBERNETES}/cmd/{program}", to=scratch / program, linked=" ".join(["-s", "-w", *version_flags])
+    build_static(
+        scratch, f"{_KUBERNETES}/cmd/{program}", to=scratch / program, ldflags=" ".join(["-s", "-w", *version_flags])
     )
     return scratch / program
 
 
-def build_without_c(module: Path, package: str, *, to: Path, linked: str = "-s -w") -> None:
+def build_static(module: Path, package: str, *, to: Path, ldflags: str = "-s -w") -> None:
     """Build a statically linked Go program, with cgo disabled."""
     environ = {**os.environ, "CGO_ENABLED": "0", "GOFLAGS": "-mod=mod -buildvcs=false"}
-    build = ("go", "build", "-trimpath", "-ldflags", linked, "-o", to, package)
-    run(*build, cwd=module, env=environ, seconds=_KUBERNETES_SECONDS)
+    build = ("go", "build", "-trimpath", "-ldflags", ldflags, "-o", to, package)
+    run(*build, cwd=module, env=environ, timeout_seconds=_KUBERNETES_TIMEOUT_SECONDS)
 
 
-def source_of(scratch: Path, module: str, version: str) -> Path:
+def fetch_source(scratch: Path, module: str, version: str) -> Path:
     """Return a module's source directory in the Go module cache, downloading the module if necessary."""
     command = ("go", "list", "-mod=mod", "-m", "-f", "{{.Dir}}", f"{module}@{version}")
     directory = run(*command, cwd=scratch).strip()
     if not directory:
-        run("go", "mod", "download", f"{module}@{version}", cwd=scratch, seconds=600)
+        run("go", "mod", "download", f"{module}@{version}", cwd=scratch, timeout_seconds=600)
         directory = run(*command, cwd=scratch).strip()
     return Path(directory)
 
 
 def newest_release(module: str, minor: str, *, cwd: Path) -> str:
     """Return the latest `vMINOR.patch` version of a module, ignoring pre-releases."""
-    versions = run("go", "list", "-m", "-versions", module, cwd=cwd, seconds=120).split()
+    versions = run("go", "list", "-m", "-versions", module, cwd=cwd, timeout_seconds=120).split()
     patches = [
         int(match[1]) for version in versions if (match := re.fullmatch(rf"v{re.escape(minor)}\.(\d+)", version))
     ]
     if not patches:
-        raise NotServed(f"the Go module proxy has no release of {module} {minor}")
+        raise ToolError(f"the Go module proxy has no release of {module} {minor}")
     return f"v{minor}.{max(patches)}"
 
 
-def _scratch_module(scratch: Path, *requirements: str) -> None:
+def _init_module(scratch: Path, *requirements: str) -> None:
     run("go", "mod", "init", "tools.invalid/scratch", cwd=scratch)
-    run("go", "get", *requirements, cwd=scratch, seconds=_BUILD_SECONDS)
+    run("go", "get", *requirements, cwd=scratch, timeout_seconds=_BUILD_TIMEOUT_SECONDS)
 
 
 def _build(scratch: Path, *arguments: str) -> None:
-    run("go", "build", "-trimpath", *arguments, cwd=scratch, seconds=_BUILD_SECONDS)
+    run("go", "build", "-trimpath", *arguments, cwd=scratch, timeout_seconds=_BUILD_TIMEOUT_SECONDS)

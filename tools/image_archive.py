@@ -29,11 +29,11 @@ import zstandard
 
 from etcd_dr import __version__
 
-from . import archive, movable_python
-from .container_image import ARCHITECTURE, SAME_TIME, pack
-from .debian_suites import download, mirror, private_apt
-from .place import Place, shared_cache
-from .process import NotServed, run, say
+from . import archive, relocatable_python
+from .container_image import ARCHITECTURE, DEFAULT_MTIME, pack
+from .debian_suites import download, find_mirror, set_up_private_apt
+from .install_directory import InstallDirectory, shared_cache
+from .process import ToolError, log, run
 
 _PROJECT = Path(__file__).resolve().parents[1]
 _IMAGE = _PROJECT / "deploy" / "image"
@@ -42,11 +42,11 @@ _COMMAND = f"#!{_HOME}/bin/python3\nfrom etcd_dr.cli import main\n\nmain()\n"
 
 _SUITE = "bookworm"
 _PACKAGES = ("base-files", "busybox-static", "ca-certificates", "libc6", "tzdata")
-_NOT_NEEDED = (
+_EXCLUDED_PATHS = (
     *("usr/lib/*/gconv", "usr/share/lintian", "usr/share/man", "usr/share/zoneinfo/right"),
     *("usr/share/doc/*/[!c]*", "usr/share/doc/*/ch*"),  # Keep only the copyright files.
 )
-_AUTHORITIES = "etc/ssl/certs/ca-certificates.crt"
+_CA_BUNDLE = "etc/ssl/certs/ca-certificates.crt"
 _FILES = {
     "etc/passwd": "root:x:0:0:root:/root:/bin/sh\netcd-dr:x:65532:65532::/tmp:/bin/sh\n",
     "etc/group": "root:x:0:\netcd-dr:x:65532:\n",
@@ -61,8 +61,8 @@ def main() -> int:
     options = parser.parse_args()
     try:
         build(options.dist, os.environ, name=f"{options.registry}/etcd-dr:{__version__}")
-    except NotServed as error:
-        say(f"cannot build the image: {error}")
+    except ToolError as error:
+        log(f"cannot build the image: {error}")
         return 1
     return 0
 
@@ -90,15 +90,15 @@ def build(dist: Path, environ: Mapping[str, str], *, name: str) -> Path:
             scratch / f"{archive.NAME}-image-{ARCHITECTURE}.tar",
             name=name,
             # The layers that change least come first, so that an upgrade usually pulls only the last layer.
-            layers=[{"/": _lay_out_base(scratch)}, {"/opt/etcd": root / "etcd"}, {_HOME: root / "python"}],
+            layers=[{"/": _build_base_layer(scratch)}, {"/opt/etcd": root / "etcd"}, {_HOME: root / "python"}],
             config=read_config(
                 {"VERSION": __version__, "REVISION": run("git", "rev-parse", "HEAD", cwd=_PROJECT).strip()}
             ),
-            time=int(environ.get("SOURCE_DATE_EPOCH", SAME_TIME)),
+            mtime=int(environ.get("SOURCE_DATE_EPOCH", DEFAULT_MTIME)),
             level=6,
         )
         target = image.replace(dist / image.name)
-    say(f"{target}: {name}, {target.stat().st_size / 1e6:.0f} MB")
+    log(f"{target}: {name}, {target.stat().st_size / 1e6:.0f} MB")
     return target
 
 
@@ -107,7 +107,7 @@ def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str], 
 
     The first build takes a minute or more, because it installs the libraries.
     """
-    layers = _parts(environ)
+    layers = _cached_layers(environ)
     [packages] = (layers / "python").glob("lib/python3*/site-packages")
     package_path = f"{_HOME}/{packages.relative_to(layers / 'python')}/etcd_dr"
     application_layer = {
@@ -118,13 +118,13 @@ def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str], 
     }
     # Preserve modification times, because Python uses them to validate cached bytecode.
     return pack(
-        target, name=name, layers=[{"/": layers / "base"}, application_layer], config=read_config({}), time=None
+        target, name=name, layers=[{"/": layers / "base"}, application_layer], config=read_config({}), mtime=None
     )
 
 
 def build_archive_from_checkout(directory: Path, *, environ: Mapping[str, str], etcd: Sequence[Path]) -> Path:
     """Write an archive for tests that unpacks like a release, with this checkout's code and these etcd programs."""
-    python = _parts(environ) / "python"
+    python = _cached_layers(environ) / "python"
     [packages] = python.glob("lib/python3*/site-packages")
     package = f"python/{packages.relative_to(python)}/etcd_dr"
     contents = {
@@ -142,23 +142,23 @@ def build_archive_from_checkout(directory: Path, *, environ: Mapping[str, str], 
     return target
 
 
-def _parts(environ: Mapping[str, str]) -> Path:
+def _cached_layers(environ: Mapping[str, str]) -> Path:
     """Return a directory with the `base` and `python` trees, without the etcd_dr package.
 
     The directory is built on first use and cached for all clones.
     """
-    cache = Place(shared_cache(environ) / "image")
-    inputs = [Path(module.__file__ or "") for module in (archive, movable_python)] + [Path(__file__)]
+    cache = InstallDirectory(shared_cache(environ) / "image")
+    inputs = [Path(module.__file__ or "") for module in (archive, relocatable_python)] + [Path(__file__)]
     inputs += [_IMAGE / name for name in ("python-tree.sh", "left-out.txt", "requirements.lock")]
     digest = hashlib.sha256(b"".join(path.read_bytes() for path in inputs) + sys.version.encode()).hexdigest()[:12]
-    with cache.held():
-        if (directory := cache.given_by(f"parts-{digest}")) is None:
-            say("building the image layers (the result is cached for all clones)")
-            with cache.partial() as scratch:
+    with cache.lock():
+        if (directory := cache.installed_from(f"parts-{digest}")) is None:
+            log("building the image layers (the result is cached for all clones)")
+            with cache.staging_directory() as scratch:
                 directory = scratch / f"parts-{digest}"
                 directory.mkdir()
-                _lay_out_base(scratch).rename(directory / "base")
-                archive.lay_out_python(directory / "python", scratch, {**environ, "PYTHON": sys.executable})
+                _build_base_layer(scratch).rename(directory / "base")
+                archive.build_python_tree(directory / "python", scratch, {**environ, "PYTHON": sys.executable})
                 _add_commands(directory / "python")
                 shutil.rmtree(next(directory.glob("python/lib/python3*/site-packages/etcd_dr")))
                 directory = cache.put_directory(directory.name, directory)
@@ -172,12 +172,12 @@ def _add_commands(python: Path) -> None:
         (python / "bin" / name).chmod(0o755)
 
 
-def _lay_out_base(scratch: Path) -> Path:
+def _build_base_layer(scratch: Path) -> Path:
     """Build the root filesystem of the base layer. Raises ToolError if the Debian mirror is unreachable."""
-    root = download(scratch, private_apt(scratch, mirror(), suite=_SUITE), packages=list(_PACKAGES))
+    root = download(scratch, set_up_private_apt(scratch, find_mirror(), suite=_SUITE), packages=list(_PACKAGES))
     certificates = sorted(root.glob("usr/share/ca-certificates/mozilla/*.crt"))
-    (root / _AUTHORITIES).write_text("".join(path.read_text() for path in certificates))
-    excluded_paths = [path for pattern in _NOT_NEEDED for path in root.glob(pattern)]
+    (root / _CA_BUNDLE).write_text("".join(path.read_text() for path in certificates))
+    excluded_paths = [path for pattern in _EXCLUDED_PATHS for path in root.glob(pattern)]
     for path in excluded_paths:
         if path.is_dir():
             shutil.rmtree(path)
@@ -206,7 +206,7 @@ def read_config(arguments: Mapping[str, str]) -> dict[str, object]:
         "WorkingDir": instructions["WORKDIR"],
         "ExposedPorts": {f"{instructions['EXPOSE']}/tcp": {}},
         # The bundled OpenSSL does not know the location of the base layer's CA certificates.
-        "Env": [*shlex.split(instructions["ENV"]), f"SSL_CERT_FILE=/{_AUTHORITIES}"],
+        "Env": [*shlex.split(instructions["ENV"]), f"SSL_CERT_FILE=/{_CA_BUNDLE}"],
         "Entrypoint": json.loads(instructions["ENTRYPOINT"]),
         "Cmd": json.loads(instructions["CMD"]),
         "Labels": {name: text for name, text in labels.items() if text},

@@ -17,13 +17,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from . import kubernetes_programs, node_disk
-from .go_modules import is_installed
-from .place import Place, shared_cache
-from .process import NotServed, say
+from .go_modules import is_go_installed
+from .install_directory import InstallDirectory, shared_cache
+from .process import ToolError, log
 
 
 @dataclass(frozen=True, slots=True)
-class Kit:
+class KubeadmAssets:
     """The files from which kubeadm test nodes are created.
 
     `programs` contains the Kubernetes binaries. `node` contains the `disk`, `usr` and `containerd` directories.
@@ -38,53 +38,53 @@ class Kit:
         return f"v{self.programs.name.removeprefix('kubernetes-')}"
 
 
-def find(environ: Mapping[str, str]) -> Kit | None:
+def find(environ: Mapping[str, str]) -> KubeadmAssets | None:
     """Return the files that `make kubeadm` built, or None if they are missing."""
     cache = _cache(environ)
-    programs = cache.given_by(f"kubernetes-{kubernetes_programs.MINOR}")
-    node = cache.given_by(_disk_of(programs)) if programs else None
-    return Kit(programs, node) if programs and node else None
+    programs = cache.installed_from(f"kubernetes-{kubernetes_programs.MINOR}")
+    node = cache.installed_from(_disk_name(programs)) if programs else None
+    return KubeadmAssets(programs, node) if programs and node else None
 
 
-def build(environ: Mapping[str, str]) -> Kit:
+def build(environ: Mapping[str, str]) -> KubeadmAssets:
     """Build the missing node files while holding the cache lock. Existing entries are assumed to be complete."""
     cache = _cache(environ)
-    with cache.held():
-        programs = cache.given_by(f"kubernetes-{kubernetes_programs.MINOR}")
+    with cache.lock():
+        programs = cache.installed_from(f"kubernetes-{kubernetes_programs.MINOR}")
         if programs is None:
-            if not is_installed():
-                raise NotServed("Go is not installed")
-            say("installing the Kubernetes binaries (the result is cached for all clones)")
+            if not is_go_installed():
+                raise ToolError("Go is not installed")
+            log("installing the Kubernetes binaries (the result is cached for all clones)")
             programs = kubernetes_programs.build(cache)
-        node = cache.given_by(_disk_of(programs))
+        node = cache.installed_from(_disk_name(programs))
         if node is None:
-            say("building the node disk (1 to 4 minutes)")
+            log("building the node disk (1 to 4 minutes)")
             started_at = time.monotonic()
-            with cache.partial() as scratch:
-                directory = scratch / _disk_of(programs)
+            with cache.staging_directory() as scratch:
+                directory = scratch / _disk_name(programs)
                 directory.mkdir()
                 for name, part in node_disk.build(scratch, programs=programs).items():
                     part.rename(directory / name)
-                node = cache.put_directory(_disk_of(programs), directory)
-            say(f"node disk: {node} ({time.monotonic() - started_at:.0f} s)")
-    return Kit(programs, node)
+                node = cache.put_directory(_disk_name(programs), directory)
+            log(f"node disk: {node} ({time.monotonic() - started_at:.0f} s)")
+    return KubeadmAssets(programs, node)
 
 
-def _cache(environ: Mapping[str, str]) -> Place:
-    return Place(shared_cache(environ) / "kubeadm")
+def _cache(environ: Mapping[str, str]) -> InstallDirectory:
+    return InstallDirectory(shared_cache(environ) / "kubeadm")
 
 
-def _disk_of(programs: Path) -> str:
+def _disk_name(programs: Path) -> str:
     return programs.name.replace("kubernetes-", "node-")
 
 
 def main() -> int:
     try:
         assets = build(os.environ)
-    except NotServed as error:
-        say(f"kubeadm nodes: {error}")
+    except ToolError as error:
+        log(f"kubeadm nodes: {error}")
         return 1
-    say(f"kubeadm nodes: Kubernetes {assets.version} in {assets.programs.parent}")
+    log(f"kubeadm nodes: Kubernetes {assets.version} in {assets.programs.parent}")
     return 0
 
 

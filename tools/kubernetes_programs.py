@@ -12,13 +12,13 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from .go_modules import build_kubernetes, build_without_c, newest_release, require_kubernetes, source_of
-from .place import Place
-from .process import NotServed, run, say
+from .go_modules import build_kubernetes, build_static, fetch_source, init_kubernetes_module, newest_release
+from .install_directory import InstallDirectory
+from .process import ToolError, log, run
 
 MINOR = "1.34"
 CONTROL_PLANE = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
-ON_NODES = ("kubelet", "kubeadm", "kubectl", "kube-proxy", "crictl")
+NODE_PROGRAMS = ("kubelet", "kubeadm", "kubectl", "kube-proxy", "crictl")
 
 _KUBERNETES = (*CONTROL_PLANE, "kubelet", "kubeadm", "kubectl", "kube-proxy")
 _CONDA_PACKAGES = ("kubernetes-server", "kubernetes-node", "kubernetes-client")
@@ -54,13 +54,13 @@ func main() {
 """
 
 
-def build(cache: Place) -> Path:
+def build(cache: InstallDirectory) -> Path:
     """Put the newest available release of `MINOR` into `kubernetes-<version>/` and return that directory."""
-    with cache.partial() as scratch:
+    with cache.staging_directory() as scratch:
         directory = _install_kubernetes(scratch) or _build_kubernetes(scratch)
-        _told("crictl", lambda: _crictl(_new(scratch / "crictl"), directory / "crictl"))
-        _told("coredns", lambda: _coredns(_new(scratch / "coredns"), directory / "coredns"))
-        _told("pause", lambda: _pause(_new(scratch / "pause"), directory / "pause"))
+        _build_and_log("crictl", lambda: _build_crictl(_make_directory(scratch / "crictl"), directory / "crictl"))
+        _build_and_log("coredns", lambda: _build_coredns(_make_directory(scratch / "coredns"), directory / "coredns"))
+        _build_and_log("pause", lambda: _build_pause(_make_directory(scratch / "pause"), directory / "pause"))
         return cache.put_directory(f"kubernetes-{MINOR}", directory)
 
 
@@ -70,11 +70,11 @@ def _install_kubernetes(scratch: Path) -> Path | None:
     packages = [f"{name}={MINOR}" for name in _CONDA_PACKAGES]
     try:
         run("micromamba", "create", "--yes", "--prefix", prefix, "--override-channels", "-c", "conda-forge", *packages)
-    except NotServed as error:
-        say(f"cannot install Kubernetes from conda-forge ({error}); building it takes about 15 minutes")
+    except ToolError as error:
+        log(f"cannot install Kubernetes from conda-forge ({error}); building it takes about 15 minutes")
         return None
     version = run(prefix / "bin" / "kubeadm", "version", "-o", "short").strip()
-    directory = _new(scratch / f"kubernetes-{version.removeprefix('v')}")
+    directory = _make_directory(scratch / f"kubernetes-{version.removeprefix('v')}")
     for program in _KUBERNETES:
         shutil.copy(prefix / "bin" / program, directory)
     return directory
@@ -82,56 +82,56 @@ def _install_kubernetes(scratch: Path) -> Path | None:
 
 def _build_kubernetes(scratch: Path) -> Path:
     """Return a directory with the Kubernetes programs, built from Go modules."""
-    module = _new(scratch / "module")
-    version = require_kubernetes(module, MINOR)
-    directory = _new(scratch / f"kubernetes-{version.removeprefix('v')}")
+    module = _make_directory(scratch / "module")
+    version = init_kubernetes_module(module, MINOR)
+    directory = _make_directory(scratch / f"kubernetes-{version.removeprefix('v')}")
     for program in _KUBERNETES:
         build_program = partial(build_kubernetes, module, program, version=version)
-        _told(program, build_program).rename(directory / program)
+        _build_and_log(program, build_program).rename(directory / program)
     return directory
 
 
-def _told(program: str, build_program: Callable[[], Path]) -> Path:
+def _build_and_log(program: str, build_program: Callable[[], Path]) -> Path:
     started_at = time.monotonic()
     binary = build_program()
-    say(f"{program}: {binary.stat().st_size >> 20} MB ({time.monotonic() - started_at:.0f} s)")
+    log(f"{program}: {binary.stat().st_size >> 20} MB ({time.monotonic() - started_at:.0f} s)")
     return binary
 
 
-def _crictl(scratch: Path, target: Path) -> Path:
-    source, version = _source_to_change(scratch, _CRICTL, MINOR)
+def _build_crictl(scratch: Path, target: Path) -> Path:
+    source, version = _copy_source(scratch, _CRICTL, MINOR)
     ldflags = f"-s -w -X {_CRICTL}/pkg/version.Version={version.removeprefix('v')}"
-    build_without_c(source, "./cmd/crictl", to=target, linked=ldflags)
+    build_static(source, "./cmd/crictl", to=target, ldflags=ldflags)
     return target
 
 
-def _coredns(scratch: Path, target: Path) -> Path:
-    source, _ = _source_to_change(scratch, _COREDNS, _COREDNS_MINOR)
+def _build_coredns(scratch: Path, target: Path) -> Path:
+    source, _ = _copy_source(scratch, _COREDNS, _COREDNS_MINOR)
     plugins = source / "core" / "plugin" / "zplugin.go"
     all_plugins = re.findall(rf'"({_COREDNS}/plugin/([a-z]+))"', plugins.read_text())
     imports = [f'import _ "{package}"' for package, name in all_plugins if name in _COREDNS_PLUGINS]
     plugins.write_text("\n".join(["package plugin", *imports, ""]))
-    build_without_c(source, ".", to=target)
+    build_static(source, ".", to=target)
     return target
 
 
-def _pause(scratch: Path, target: Path) -> Path:
+def _build_pause(scratch: Path, target: Path) -> Path:
     run("go", "mod", "init", "tools.invalid/pause", cwd=scratch)
     (scratch / "main.go").write_text(_PAUSE)
-    build_without_c(scratch, ".", to=target)
+    build_static(scratch, ".", to=target)
     return target
 
 
-def _source_to_change(scratch: Path, module: str, minor: str) -> tuple[Path, str]:
+def _copy_source(scratch: Path, module: str, minor: str) -> tuple[Path, str]:
     """Return a writable copy of a Go module's latest release of `minor`, and the version of that release."""
     run("go", "mod", "init", "tools.invalid/scratch", cwd=scratch)
     version = newest_release(module, minor, cwd=scratch)
     source = scratch / "source"
-    shutil.copytree(source_of(scratch, module, version), source, copy_function=shutil.copyfile)
+    shutil.copytree(fetch_source(scratch, module, version), source, copy_function=shutil.copyfile)
     run("chmod", "-R", "u+w", source)
     return source, version
 
 
-def _new(directory: Path) -> Path:
+def _make_directory(directory: Path) -> Path:
     directory.mkdir()
     return directory

@@ -10,16 +10,16 @@ import shutil
 import sys
 from pathlib import Path
 
-from .place import Place
+from .install_directory import InstallDirectory
 from .process import run
 
 NAME = "kubernetes-validate"
 _LOCK = Path(__file__).with_name("kubernetes-validate.lock")
 
 
-def fetch(install_dir: Place) -> list[Path]:
+def fetch(install_dir: InstallDirectory) -> list[Path]:
     """Install the locked packages with this interpreter's pip."""
-    with install_dir.partial() as scratch:
+    with install_dir.staging_directory() as scratch:
         directory = scratch / NAME
         pip = [
             sys.executable,
@@ -32,7 +32,7 @@ def fetch(install_dir: Place) -> list[Path]:
             "--only-binary",
             ":all:",
         ]
-        run(*pip, "--target", directory, "--requirement", _LOCK, seconds=300)
+        run(*pip, "--target", directory, "--requirement", _LOCK, timeout_seconds=300)
         for lenient in directory.glob("kubernetes_validate/kubernetes-json-schema/*-local"):
             shutil.rmtree(lenient)
         return [install_dir.put_directory(f"wheel-{NAME}", directory)]

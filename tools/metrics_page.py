@@ -8,7 +8,7 @@ from prometheus_client import Counter
 
 from etcd_dr.operator.metrics import COUNTERS, GAUGES, REQUEST_COUNTERS, SECTIONS
 
-from .reference import REFERENCE, linked
+from .reference import REFERENCE, rebase_links
 
 PAGE = REFERENCE / "metrics.md"
 
@@ -37,7 +37,7 @@ kubectl get --raw /api/v1/namespaces/kube-system/pods/POD:9379/proxy/metrics
 """
 
 
-def page() -> str:
+def render_page() -> str:
     rows: dict[str, list[str]] = {section: [] for section in SECTIONS}
     rows["Schedule and jobs"].append("| `etcd_dr_build_info` | version | Always 1. Alert if this metric is absent. |")
     for table in GAUGES:
@@ -51,11 +51,13 @@ def page() -> str:
         rows.setdefault(row.section, []).append(f"| `etcd_dr_{name}` | {', '.join(row.labels.split())} | {row.text} |")
     parts = [_INTRODUCTION]
     for section, lines in rows.items():
-        note = textwrap.fill(linked(SECTIONS.get(section, "")), 120, break_on_hyphens=False, break_long_words=False)
+        note = textwrap.fill(
+            rebase_links(SECTIONS.get(section, "")), 120, break_on_hyphens=False, break_long_words=False
+        )
         table_text = "\n".join(["| Metric | Labels | Description |", "| --- | --- | --- |", *lines])
-        parts.append("\n\n".join(filter(None, (f"## {section}", note, f"{linked(table_text)}\n"))))
+        parts.append("\n\n".join(filter(None, (f"## {section}", note, f"{rebase_links(table_text)}\n"))))
     return "\n".join(parts)
 
 
 if __name__ == "__main__":
-    PAGE.write_text(page(), encoding="utf-8")
+    PAGE.write_text(render_page(), encoding="utf-8")

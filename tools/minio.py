@@ -5,16 +5,16 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
-from .place import Place
+from .install_directory import InstallDirectory
 from .process import run
 
 SOURCE = "conda-minio"
 _PACKAGE = "minio-server"
 
 
-def fetch(install_dir: Place) -> Path:
+def fetch(install_dir: InstallDirectory) -> Path:
     """Install the statically linked server in `bin/` and return its path. Raises ToolError if micromamba fails."""
-    with install_dir.partial() as scratch:
+    with install_dir.staging_directory() as scratch:
         prefix = scratch / "conda"
         run("micromamba", "create", "--yes", "--prefix", prefix, "--override-channels", "-c", "conda-forge", _PACKAGE)
         # The installed file is a hard link into micromamba's cache.

@@ -13,9 +13,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from .container_image import pack_programs
-from .debian_suites import download, mirror, private_apt, source_of_suite
-from .kubernetes_programs import CONTROL_PLANE, ON_NODES
-from .process import NotServed, run
+from .debian_suites import apt_source_entry, download, find_mirror, set_up_private_apt
+from .kubernetes_programs import CONTROL_PLANE, NODE_PROGRAMS
+from .process import ToolError, run
 
 REGISTRY = "rig.invalid"
 PAUSE_IMAGE = f"{REGISTRY}/pause:3.10.1"  # The version that kubeadm 1.34 expects (PauseVersion in constants.go).
@@ -89,7 +89,7 @@ WantedBy=multi-user.target
 """,
 }
 # Imports the images in directory $2 into the disk at $1. The mounts are private, and containerd exits with the script.
-_IMPORT = """\
+_IMPORT_SCRIPT = """\
 set -eu
 mount --make-rprivate /
 mount --bind "$1" "$1"
@@ -118,7 +118,7 @@ def build(scratch: Path, *, programs: Path) -> dict[str, Path]:
     files never change. `disk` contains everything else and must be copied for each node.
     """
     if os.geteuid() != 0:
-        raise NotServed("building the node disk requires root")
+        raise ToolError("building the node disk requires root")
     disk = scratch / "disk"
     _unpack_debian(scratch, disk)
     for unit in _MASKED_UNITS:
@@ -129,7 +129,7 @@ def build(scratch: Path, *, programs: Path) -> dict[str, Path]:
         (disk / path).write_text(text)
     for unit in ("kubelet.service", "kube-proxy.service"):
         (disk / "etc/systemd/system/multi-user.target.wants" / unit).symlink_to(f"../{unit}")
-    for program in ON_NODES:
+    for program in NODE_PROGRAMS:
         shutil.copy(programs / program, disk / "usr/bin" / program)
     # The kubelet would create this directory for a control-plane pod, but /usr is read-only on the nodes.
     (disk / "usr/libexec/kubernetes/kubelet-plugins/volume/exec").mkdir(parents=True)
@@ -143,13 +143,13 @@ def build(scratch: Path, *, programs: Path) -> dict[str, Path]:
 
 
 def _unpack_debian(scratch: Path, disk: Path) -> None:
-    archive = mirror()
+    archive = find_mirror()
     tool: Sequence[str | Path] = ["mmdebstrap"]
     if shutil.which("mmdebstrap") is None:
-        unpacked = download(scratch, private_apt(scratch, archive, suite=_SUITE), packages=["mmdebstrap"])
+        unpacked = download(scratch, set_up_private_apt(scratch, archive, suite=_SUITE), packages=["mmdebstrap"])
         tool = ["perl", unpacked / "usr/bin/mmdebstrap"]
     suite = scratch / "suite.sources"
-    suite.write_text(source_of_suite(archive, _SUITE))
+    suite.write_text(apt_source_entry(archive, _SUITE))
     proxies = [line for line in run("apt-config", "dump", "Acquire").splitlines() if "proxy" in line.lower()]
     options = scratch / "apt.conf"
     options.write_text("\n".join([*proxies, 'Acquire::Check-Valid-Until "false";', ""]))
@@ -158,7 +158,7 @@ def _unpack_debian(scratch: Path, disk: Path) -> None:
         *("--quiet", "--variant=minbase", "--mode=root", "--skip=check/empty", f"--aptopt={options}"),
         f"--include={','.join(_PACKAGES)}",
         *(_SUITE, disk, suite),
-        seconds=1200,
+        timeout_seconds=1200,
     )
     for leftover in (disk / "etc/apt").glob("*/*mmdebstrap*"):
         leftover.unlink()
@@ -173,4 +173,4 @@ def _import_images(scratch: Path, disk: Path, programs: Path) -> None:
         pack_programs(images / f"{program}.tar", name=f"{REGISTRY}/{name}", programs=[programs / program])
     pack_programs(images / "pause.tar", name=PAUSE_IMAGE, programs=[programs / "pause"])
     unshare = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
-    run(*unshare, "sh", "-c", _IMPORT, "sh", disk, images)
+    run(*unshare, "sh", "-c", _IMPORT_SCRIPT, "sh", disk, images)

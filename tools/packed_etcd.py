@@ -14,22 +14,26 @@ from pathlib import Path
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
 
 from . import debian_suites
-from .place import ETCD_PROGRAMS, Place, shared_cache
-from .process import NotServed, run, say
+from .install_directory import ETCD_PROGRAMS, InstallDirectory, shared_cache
+from .process import ToolError, log, run
 
 _IMAGE = Path(__file__).resolve().parents[1] / "deploy" / "image"
 _SCRIPT = _IMAGE / "etcd-programs.sh"
 
 
-def gather_etcd(target: Path, environ: Mapping[str, str], *, given: Path | None = None) -> None:
+def gather_etcd(target: Path, environ: Mapping[str, str], *, source_dir: Path | None = None) -> None:
     """Copy the etcd binaries of each minor version into `target`.
 
     If `source_dir` is specified, its latest binaries are used instead of the pinned releases. Raises ToolError if no
     binaries are found, or if Go or the Debian mirror is unavailable.
     """
-    directories = _given(given) if given else _released(Place(shared_cache(environ) / "packed-etcd"))
+    directories = (
+        _find_in_directory(source_dir)
+        if source_dir
+        else _fetch_pinned_releases(InstallDirectory(shared_cache(environ) / "packed-etcd"))
+    )
     if not directories:
-        raise NotServed(f"cannot find etcd and etcdctl in {given} or in its etcd-* subdirectories")
+        raise ToolError(f"cannot find etcd and etcdctl in {source_dir} or in its etcd-* subdirectories")
     for minor, directory in directories.items():
         destination = target / f"etcd-{minor}"
         destination.mkdir(parents=True)
@@ -40,33 +44,33 @@ def gather_etcd(target: Path, environ: Mapping[str, str], *, given: Path | None 
                 shutil.copy(program, destination / program.name, follow_symlinks=not is_alias)
 
 
-def _given(directory: Path) -> dict[str, Path]:
+def _find_in_directory(directory: Path) -> dict[str, Path]:
     directories = {
-        program.version.minor_line: program.path.parent
+        program.version.major_minor: program.path.parent
         for program in InstalledPrograms([directory.absolute()]).find("etcd")
     }
     return {f"{major}.{minor}": path for (major, minor), path in directories.items() if (path / "etcdctl").is_file()}
 
 
-def _released(cache: Place) -> dict[str, Path]:
-    with cache.held():
+def _fetch_pinned_releases(cache: InstallDirectory) -> dict[str, Path]:
+    with cache.lock():
         debian = f"debian-{debian_suites.ETCD_SUITES[0]}"
-        if cache.given_by(debian) is None:
-            mirror = debian_suites.mirror()
+        if cache.installed_from(debian) is None:
+            mirror = debian_suites.find_mirror()
             debian_suites.fetch(cache, debian_suites.ETCD_SUITES[0], archive=mirror, with_etcd=True, programs=())
-        directories = {"3.4": cache.given_by(debian)}
+        directories = {"3.4": cache.installed_from(debian)}
         for module in sorted((_IMAGE / "etcd").iterdir()):
-            directories[module.name] = _built(cache, module)
+            directories[module.name] = _build_cached(cache, module)
     return {minor: directory for minor, directory in directories.items() if directory is not None}
 
 
-def _built(cache: Place, module: Path) -> Path:
+def _build_cached(cache: InstallDirectory, module: Path) -> Path:
     inputs = b"".join(path.read_bytes() for path in (_SCRIPT, module / "go.mod", module / "go.sum"))
     digest = hashlib.sha256(inputs + run("go", "version").encode()).hexdigest()[:12]
     source = f"{module.name}-{digest}"
-    if (built := cache.given_by(source)) is None:
-        say(f"building etcd {module.name} (up to 5 minutes without output; the result is cached for all clones)")
-        with cache.partial() as scratch:
-            run("sh", _SCRIPT, scratch, module.name, seconds=1800)
+    if (built := cache.installed_from(source)) is None:
+        log(f"building etcd {module.name} (up to 5 minutes without output; the result is cached for all clones)")
+        with cache.staging_directory() as scratch:
+            run("sh", _SCRIPT, scratch, module.name, timeout_seconds=1800)
             built = cache.put_directory(source, (scratch / f"etcd-{module.name}").rename(scratch / source))
     return built

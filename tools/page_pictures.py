@@ -13,13 +13,13 @@ from typing import Any
 from fakes.page_client import served
 from real.peers.chromium import Chromium, find_chromium
 
-PLACE = Path(__file__).resolve().parents[1] / "docs" / "images"
-MOST_BYTES = 200_000
+IMAGES_DIR = Path(__file__).resolve().parents[1] / "docs" / "images"
+MAX_BYTES = 200_000
 
-_ANSWER = {"width": 1100, "height": 330, "scale": 1.5}
-PICTURES: dict[str, tuple[str, dict[str, Any]]] = {
-    "status-page-answer-light.png": ("clusters/prod", _ANSWER),
-    "status-page-answer-dark.png": ("clusters/prod", {**_ANSWER, "dark": True}),
+_VERDICT_VIEWPORT = {"width": 1100, "height": 330, "scale": 1.5}
+SCREENSHOTS: dict[str, tuple[str, dict[str, Any]]] = {
+    "status-page-answer-light.png": ("clusters/prod", _VERDICT_VIEWPORT),
+    "status-page-answer-dark.png": ("clusters/prod", {**_VERDICT_VIEWPORT, "dark": True}),
     "status-page-cluster-light.png": ("clusters/prod?range=7d", {"width": 1100, "height": 1440}),
     "status-page-cluster-dark.png": ("clusters/edge-berlin", {"width": 1100, "height": 900, "dark": True}),
     "status-page-overview-light.png": ("", {"width": 1100, "height": 760}),
@@ -27,7 +27,7 @@ PICTURES: dict[str, tuple[str, dict[str, Any]]] = {
 }
 
 
-def draw(directory: Path, *, whole: bool = False) -> list[Path]:
+def take_screenshots(directory: Path, *, full_page: bool = False) -> list[Path]:
     """Save all screenshots in `directory` and return their paths.
 
     With `full_page`, each screenshot shows the entire page instead of only the viewport.
@@ -37,22 +37,22 @@ def draw(directory: Path, *, whole: bool = False) -> list[Path]:
         raise SystemExit("cannot find chromium in PATH or in .tools. Install it, or run `make tools-all`.")
     paths = []
     with served() as client, tempfile.TemporaryDirectory() as scratch, Chromium(program, Path(scratch)) as browser:
-        for name, (path, viewport) in PICTURES.items():
+        for name, (path, viewport) in SCREENSHOTS.items():
             tab = browser.open(f"http://127.0.0.1:{client.port}/{path}", **viewport)
             tab.value("document.dispatchEvent(new Event('visibilitychange'))")
             tab.wait_for("document.getElementById('live').classList.contains('renewed')")
-            (directory / name).write_bytes(tab.picture(whole=whole))
+            (directory / name).write_bytes(tab.picture(whole=full_page))
             paths.append(directory / name)
     return paths
 
 
 def main() -> int:
     """Save the screenshots in the directory given on the command line, or in docs/images by default."""
-    directory = Path(sys.argv[1]) if len(sys.argv) > 1 else PLACE
+    directory = Path(sys.argv[1]) if len(sys.argv) > 1 else IMAGES_DIR
     directory.mkdir(parents=True, exist_ok=True)
-    for path in draw(directory, whole="--whole" in sys.argv):
+    for path in take_screenshots(directory, full_page="--whole" in sys.argv):
         size = path.stat().st_size
-        print(f"{path.name}: {size} bytes{' (too large)' if size > MOST_BYTES else ''}")
+        print(f"{path.name}: {size} bytes{' (too large)' if size > MAX_BYTES else ''}")
     return 0
 
 

@@ -8,17 +8,19 @@ from collections.abc import Mapping
 from pathlib import Path
 
 
-class NotServed(Exception):
+class ToolError(Exception):
     """A download, build or external command failed."""
 
 
-def say(line: str) -> None:
+def log(line: str) -> None:
     """Print a message to standard error in a single write, so that concurrent messages do not interleave."""
     sys.stderr.write(f"tools: {line}\n")
     sys.stderr.flush()
 
 
-def run(*command: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None, seconds: int = 600) -> str:
+def run(
+    *command: str | Path, cwd: Path | None = None, env: Mapping[str, str] | None = None, timeout_seconds: int = 600
+) -> str:
     """Run a command and return its standard output. Raises ToolError if it is missing, fails or times out."""
     try:
         result = subprocess.run(
@@ -28,21 +30,21 @@ def run(*command: str | Path, cwd: Path | None = None, env: Mapping[str, str] | 
             stdin=subprocess.DEVNULL,
             capture_output=True,
             text=True,
-            timeout=seconds,
+            timeout=timeout_seconds,
             check=False,
         )
     except FileNotFoundError as error:
-        raise NotServed(f"{command[0]} is not installed") from error
+        raise ToolError(f"{command[0]} is not installed") from error
     except subprocess.TimeoutExpired as error:
-        raise NotServed(f"{command[0]} timed out after {seconds} s") from error
+        raise ToolError(f"{command[0]} timed out after {timeout_seconds} s") from error
     if result.returncode != 0:
-        raise NotServed(
-            f"{Path(str(command[0])).name}: {_complaint(result.stderr) or f'exit status {result.returncode}'}"
+        raise ToolError(
+            f"{Path(str(command[0])).name}: {_error_summary(result.stderr) or f'exit status {result.returncode}'}"
         )
     return result.stdout
 
 
-def _complaint(stderr: str) -> str:
+def _error_summary(stderr: str) -> str:
     """Return the most useful line of a command's error output.
 
     For apt, this is the first error, because its last error is only a summary. Otherwise, it is the last line.

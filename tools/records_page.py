@@ -16,19 +16,19 @@ from pydantic import AwareDatetime, BaseModel
 
 from etcd_dr.adapters.manual_search import anchor
 from etcd_dr.domain.changes.change_log import SegmentRecord
-from etcd_dr.domain.defragmentation import UpkeepRecord
+from etcd_dr.domain.defragmentation import MaintenanceRecord
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.journal import JournalEntry, RecoveryLock
-from etcd_dr.domain.snapshots.catalogue import Attestation, ClusterMarker, NewestSnapshots, RemovedSnapshot
+from etcd_dr.domain.snapshots.catalog import Attestation, ClusterMarker, NewestSnapshots, RemovedSnapshot
 from etcd_dr.domain.snapshots.index import IndexHead
 from etcd_dr.domain.snapshots.manifest import Manifest, StageFacts
 from etcd_dr.domain.snapshots.pin import Pin
-from etcd_dr.domain.snapshots.proof import Proof
 from etcd_dr.domain.snapshots.slot_claims import SlotClaim, SlotDecision
-from etcd_dr.domain.watched.files import WatchLedger
+from etcd_dr.domain.snapshots.verification import Verification
 
-from .reference import REFERENCE, Model, descriptions, inner_model, one_line, without_none
+from .reference import REFERENCE, Model, field_docstrings, inner_model, one_line, unwrap_type
 
 PAGE = REFERENCE / "stored-records.md"
 
@@ -36,7 +36,7 @@ RECORDS: Mapping[str, type[Model]] = {
     "manifest.json": Manifest,
     "stages": StageFacts,
     "expects": Expectations,
-    "proofs": Proof,
+    "proofs": Verification,
     "pin.json": Pin,
     "vouched.json": Attestation,
     "cluster.json": ClusterMarker,
@@ -44,8 +44,8 @@ RECORDS: Mapping[str, type[Model]] = {
     "index": IndexHead,
     "removed": RemovedSnapshot,
     "changes": SegmentRecord,
-    "upkeep.json": UpkeepRecord,
-    "watched.json": WatchLedger,
+    "upkeep.json": MaintenanceRecord,
+    "watched.json": ExternalBackupLedger,
     "recoveries: journal": JournalEntry,
     "recoveries: lock.json": RecoveryLock,
     "claims: a claim": SlotClaim,
@@ -62,7 +62,7 @@ This page lists every field of the JSON records in a store. For the rules that a
 [stored format](../stored-format.md). `[]` marks the entries of a list. An optional field is absent if its value was not
 collected, or if an earlier release wrote the record.
 """
-_WORDS: Mapping[Any, str] = {
+_TYPE_NAMES: Mapping[Any, str] = {
     str: "text",
     int: "number",
     float: "number",
@@ -75,25 +75,25 @@ _WORDS: Mapping[Any, str] = {
 }
 
 
-def page() -> str:
+def render_page() -> str:
     return "\n".join([_INTRODUCTION, *(line for name, model in RECORDS.items() for line in _section(name, model))])
 
 
 def _section(name: str, model: type[Model]) -> Iterator[str]:
-    yield f"## {name}\n\n{_sentence(model.__doc__)}\n\n| field | value | meaning |\n| --- | --- | --- |"
+    yield f"## {name}\n\n{_format_sentence(model.__doc__)}\n\n| field | value | meaning |\n| --- | --- | --- |"
     yield from _rows("", model)
     yield ""
 
 
 def _rows(path: str, model: type[Model]) -> Iterator[str]:
     """Yield a table row for each field, including the fields of nested records that have no section of their own."""
-    docstrings = descriptions(model)
+    docstrings = field_docstrings(model)
     for name, annotation, description in _fields(model):
-        inner = _record(annotation)
-        is_list = typing.get_origin(without_none(annotation)) is tuple
+        inner = _nested_record(annotation)
+        is_list = typing.get_origin(unwrap_type(annotation)) is tuple
         has_own_section = inner in RECORDS.values()
         text = description or docstrings.get(name) or ("" if inner is None or has_own_section else inner.__doc__)
-        yield f"| `{path}{name}` | {_value(annotation)} | {_sentence(text)} |"
+        yield f"| `{path}{name}` | {_format_type(annotation)} | {_format_sentence(text)} |"
         if inner is not None and not has_own_section:
             yield from _rows(f"{path}{name}{'[]' if is_list else ''}.", inner)
 
@@ -111,12 +111,12 @@ def _fields(model: type[Model]) -> Iterator[tuple[str, Any, str | None]]:
         yield name, annotation, None
 
 
-def _sentence(text: str | None) -> str:
+def _format_sentence(text: str | None) -> str:
     line = one_line(text).replace("None", "null").replace("|", "&#124;")
     return f"{line[:1].upper()}{line[1:]}{'' if line.endswith(('.', '…')) or not line else '.'}"
 
 
-def _record(annotation: Any) -> type[Model] | None:
+def _nested_record(annotation: Any) -> type[Model] | None:
     """Return the nested record model in an annotation, or None.
 
     A `Digest` is excluded because it is stored as a string.
@@ -125,21 +125,21 @@ def _record(annotation: Any) -> type[Model] | None:
     return None if model is Digest else model
 
 
-def _value(annotation: Any) -> str:
+def _format_type(annotation: Any) -> str:
     """Describe a field's JSON type for the reference table."""
-    annotation = without_none(annotation)
+    annotation = unwrap_type(annotation)
     origin = typing.get_origin(annotation)
     if origin is Literal:
         return ", ".join(f"`{value}`" for value in typing.get_args(annotation))
     if origin is tuple:
-        return f"list of {_value(typing.get_args(annotation)[0])}"
+        return f"list of {_format_type(typing.get_args(annotation)[0])}"
     if isinstance(annotation, type) and issubclass(annotation, StrEnum):
         return ", ".join(f"`{value}`" for value in annotation)
-    if (record := _record(annotation)) is not None:
+    if (record := _nested_record(annotation)) is not None:
         section = next((name for name, model in RECORDS.items() if model is record), None)
         return "record" if section is None else f"[record](#{anchor(section)})"
-    return _WORDS.get(origin or annotation, "text")
+    return _TYPE_NAMES.get(origin or annotation, "text")
 
 
 if __name__ == "__main__":
-    PAGE.write_text(page(), encoding="utf-8")
+    PAGE.write_text(render_page(), encoding="utf-8")

@@ -24,7 +24,7 @@ Model = BaseModel | StoredUsage
 """A configuration section or a stored record."""
 
 
-def linked(text: str) -> str:
+def rebase_links(text: str) -> str:
     """Convert Markdown links that are relative to docs/ into links that are relative to docs/reference."""
     return _LINK.sub(
         lambda link: f"]({'' if (REFERENCE / link['page']).with_suffix('.md').is_file() else '../'}{link['page']}.md",
@@ -32,7 +32,7 @@ def linked(text: str) -> str:
     )
 
 
-def descriptions(model: type[Model]) -> dict[str, str]:
+def field_docstrings(model: type[Model]) -> dict[str, str]:
     """Return the docstrings of a model's fields, keyed by field name.
 
     They are parsed from the source code, because Python discards attribute docstrings.
@@ -46,22 +46,22 @@ def descriptions(model: type[Model]) -> dict[str, str]:
     return docstrings
 
 
-def without_none(annotation: Any) -> Any:
+def unwrap_type(annotation: Any) -> Any:
     """Return the underlying type of an annotation, without `Annotated` metadata or `| None`."""
     origin = typing.get_origin(annotation)
     arguments = typing.get_args(annotation)
     if origin is typing.Annotated:
-        return without_none(arguments[0])
+        return unwrap_type(arguments[0])
     if origin in (Union, types.UnionType):
         [annotation] = [argument for argument in arguments if argument is not type(None)]
-        return without_none(annotation)
+        return unwrap_type(annotation)
     return annotation
 
 
 def inner_model(annotation: Any) -> type[Any] | None:
-    annotation = without_none(annotation)
+    annotation = unwrap_type(annotation)
     if typing.get_origin(annotation) is tuple:
-        annotation = without_none(typing.get_args(annotation)[0])
+        annotation = unwrap_type(typing.get_args(annotation)[0])
     return annotation if isinstance(annotation, type) and issubclass(annotation, Model) else None
 
 

@@ -23,14 +23,14 @@ from pathlib import Path
 
 from etcd_dr.adapters.sshsig import SshSignature, from_armor
 
-from .bill_of_materials import write_bill
+from .bill_of_materials import write_sbom
 from .chart_renderings import render
 from .container_image import ARCHITECTURE
-from .process import NotServed, run, say
+from .process import ToolError, log, run
 
 _PROJECT = Path(__file__).resolve().parents[1]
-SUMS = "SHA256SUMS"
-PUBLISHING = "publish.sh"
+CHECKSUMS_FILE = "SHA256SUMS"
+PUBLISH_SCRIPT = "publish.sh"
 _SIGNER = "releases@etcd-dr"
 _VERSIONS = {
     "the package": ("operator/etcd_dr/__init__.py", r'^__version__ = "(.+)"$'),
@@ -38,7 +38,7 @@ _VERSIONS = {
     "the chart's appVersion": ("charts/etcd-dr/Chart.yaml", r'^appVersion: "(.+)"$'),
     "the image": ("deploy/Dockerfile", r"^ARG VERSION=(.+)$"),
 }
-_TO_FILL_IN = {
+_PLACEHOLDERS = {
     "10.0.0.1": "CHANGE-ME-1",
     "10.0.0.2": "CHANGE-ME-2",
     "10.0.0.3": "CHANGE-ME-3",
@@ -73,7 +73,7 @@ stringData:
   secret-key: CHANGE-ME
 ---
 """
-_PUBLISHING = """\
+_PUBLISH_TEMPLATE = """\
 #!/bin/sh
 # Publishes {release.name}, built from commit {release.commit}:
 # the image, the chart, and the GitHub release with all files. Log in first:
@@ -114,7 +114,7 @@ class Release:
         return {**os.environ, "SOURCE_DATE_EPOCH": str(self.committed_at), "TZ": "UTC"}
 
 
-Part = Callable[[Release, Path], object]
+BuildStep = Callable[[Release, Path], object]
 """A function that writes release artifacts into a directory."""
 
 
@@ -124,15 +124,15 @@ def read_release(project: Path, *, registry: str) -> Release:
     Raises ToolError if the checkout has uncommitted changes or inconsistent versions, or if the version's tag points to
     another commit.
     """
-    versions = {component: _version(project / file, pattern) for component, (file, pattern) in _VERSIONS.items()}
+    versions = {component: _read_version(project / file, pattern) for component, (file, pattern) in _VERSIONS.items()}
     if len(set(versions.values())) > 1:
-        raise NotServed(
+        raise ToolError(
             f"the versions differ: {', '.join(f'{component} has {version}' for component, version in versions.items())}"
         )
     version = next(iter(versions.values()))
     if changed := run("git", "status", "--porcelain", cwd=project).splitlines():
         paths = ", ".join(line[3:] for line in changed[:5])
-        raise NotServed(
+        raise ToolError(
             f"the working tree has uncommitted changes ({paths}). Commit them, or run `git stash --include-untracked`."
         )
     commit, committed_at = run("git", "log", "-1", "--format=%H %ct", cwd=project).split()
@@ -140,45 +140,45 @@ def read_release(project: Path, *, registry: str) -> Release:
         "git", "for-each-ref", "--format=%(objectname) %(*objectname)", f"refs/tags/v{version}", cwd=project
     ).split()
     if tagged and tagged[-1] != commit:
-        raise NotServed(
+        raise ToolError(
             f"version {version} is already released: tag v{version} points to {tagged[-1][:12]}. Increase the "
             "version, or check out that tag."
         )
     return Release(version, commit, int(committed_at), registry.strip("/"))
 
 
-def _version(file: Path, pattern: str) -> str:
+def _read_version(file: Path, pattern: str) -> str:
     match = re.search(pattern, file.read_text(encoding="utf-8"), re.MULTILINE)
     return match[1] if match else "none"
 
 
-def lay_out(release: Release, dist: Path, *, scratch: Path, parts: Sequence[Part]) -> Path:
+def build_release(release: Release, dist: Path, *, scratch: Path, steps: Sequence[BuildStep]) -> Path:
     """Build the artifacts, their checksums and `publish.sh`, and move them to `dist` atomically.
 
     Raises ToolError if `dist` is not empty or a build step fails. In both cases, `dist` is unchanged.
     """
-    _need_empty(dist)
+    _require_empty(dist)
     shutil.rmtree(scratch, ignore_errors=True)
     scratch.mkdir(parents=True)
-    for step in parts:
+    for step in steps:
         step(release, scratch)
     files = sorted(scratch.iterdir())
-    (scratch / SUMS).write_text("".join(f"{_digest(file)}  {file.name}\n" for file in files))
+    (scratch / CHECKSUMS_FILE).write_text("".join(f"{_digest(file)}  {file.name}\n" for file in files))
     host = release.registry.partition("/")[0]
     image_files = [file.name for file in files if "-image-" in file.name]
-    script = _PUBLISHING.format(
+    script = _PUBLISH_TEMPLATE.format(
         release=release, host=host, image_file=" ".join(image_files), files=" ".join(file.name for file in files)
     )
-    (scratch / PUBLISHING).write_text(script)
-    _need_empty(dist)
+    (scratch / PUBLISH_SCRIPT).write_text(script)
+    _require_empty(dist)
     if dist.exists():
         dist.rmdir()
     return scratch.rename(dist)
 
 
-def _need_empty(dist: Path) -> None:
+def _require_empty(dist: Path) -> None:
     if dist.exists() and (entries := sorted(path.name for path in dist.iterdir())):
-        raise NotServed(f"{dist} is not empty (it contains {entries[0]}). Move the files, or run `rm -r {dist}`.")
+        raise ToolError(f"{dist} is not empty (it contains {entries[0]}). Move the files, or run `rm -r {dist}`.")
 
 
 def _digest(file: Path) -> str:
@@ -212,7 +212,7 @@ def _replace(file: Path, replacements: Mapping[str, str]) -> None:
     body = file.read_text(encoding="utf-8")
     for old, new in replacements.items():
         if body.count(old) != 1:
-            raise NotServed(
+            raise ToolError(
                 f"expected exactly one occurrence of {old.strip()!r} in {file.name}, found {body.count(old)}"
             )
         body = body.replace(old, new)
@@ -227,9 +227,9 @@ def make_manifest(release: Release, directory: Path) -> None:
     """Render the packaged chart as a single manifest for kubeadm. The documents that users must edit come first."""
     example = _PROJECT / "deploy" / "examples" / "kubeadm-host-certificates.yaml"
     rendered = render(_helm(), directory / f"{release.name}.tgz", values=example, namespace="kube-system")
-    for example_value, placeholder in _TO_FILL_IN.items():
+    for example_value, placeholder in _PLACEHOLDERS.items():
         if example_value not in rendered:
-            raise NotServed(f"{example.name} no longer contains {example_value}")
+            raise ToolError(f"{example.name} no longer contains {example_value}")
         rendered = rendered.replace(example_value, placeholder)
     documents = rendered.removeprefix("---\n").split("\n---\n")
     documents.sort(key=lambda document: "\nkind: ConfigMap\n" not in document)
@@ -239,32 +239,32 @@ def make_manifest(release: Release, directory: Path) -> None:
 
 def make_archive(release: Release, directory: Path) -> None:
     """Build the self-contained archive."""
-    _tool(release, "archive", directory)
+    _run_tool(release, "archive", directory)
 
 
 def make_image(release: Release, directory: Path) -> None:
     """Build the container image from the self-contained archive."""
-    _tool(release, "image_archive", directory, "--registry", release.registry)
+    _run_tool(release, "image_archive", directory, "--registry", release.registry)
 
 
-def make_bill(release: Release, directory: Path) -> None:
+def make_sbom(release: Release, directory: Path) -> None:
     """Write the software bill of materials for the self-contained archive."""
     archive = directory / f"{release.name}-linux-{ARCHITECTURE}.tar.zst"
     target = directory / f"{release.name}.cdx.json"
-    write_bill(archive, target, version=release.version, commit=release.commit, committed_at=release.committed_at)
+    write_sbom(archive, target, version=release.version, commit=release.commit, committed_at=release.committed_at)
 
 
-PARTS = (make_packages, make_chart, make_manifest, make_archive, make_image, make_bill)
+BUILD_STEPS = (make_packages, make_chart, make_manifest, make_archive, make_image, make_sbom)
 
 
-def _tool(release: Release, name: str, *arguments: str | Path) -> None:
+def _run_tool(release: Release, name: str, *arguments: str | Path) -> None:
     started_at = time.monotonic()
     result = subprocess.run(
         [sys.executable, "-m", f"tools.{name}", *arguments], cwd=_PROJECT, env=release.environment, check=False
     )
     if result.returncode != 0:
-        raise NotServed(f"python -m tools.{name} exited with status {result.returncode}")
-    say(f"{name}: {time.monotonic() - started_at:.0f} s")
+        raise ToolError(f"python -m tools.{name} exited with status {result.returncode}")
+    log(f"{name}: {time.monotonic() - started_at:.0f} s")
 
 
 def sign(dist: Path, key: Path) -> str:
@@ -272,13 +272,13 @@ def sign(dist: Path, key: Path) -> str:
 
     ssh-keygen may prompt for a passphrase or a security key. Raises ToolError if signing fails.
     """
-    command: list[str | Path] = ["ssh-keygen", "-Y", "sign", "-n", "file", "-f", key, SUMS]
+    command: list[str | Path] = ["ssh-keygen", "-Y", "sign", "-n", "file", "-f", key, CHECKSUMS_FILE]
     if subprocess.run(command, cwd=dist, check=False).returncode != 0:
-        raise NotServed(
+        raise ToolError(
             f"the release in {dist} was built, but signing failed. To retry, run:\n  cd {dist} && "
             f"{shlex.join(map(str, command))}"
         )
-    signature = SshSignature.parse(from_armor((dist / f"{SUMS}.sig").read_bytes()))
+    signature = SshSignature.parse(from_armor((dist / f"{CHECKSUMS_FILE}.sig").read_bytes()))
     return f"{_SIGNER} {signature.key_text}"
 
 
@@ -296,21 +296,21 @@ def main() -> None:
         if options.sign_key is not None:
             run("ssh-keygen", "-l", "-f", options.sign_key)  # Check the key before the slow build.
         release = read_release(_PROJECT, registry=options.registry)
-        lay_out(release, dist, scratch=_PROJECT / "build" / "release", parts=PARTS)
+        build_release(release, dist, scratch=_PROJECT / "build" / "release", steps=BUILD_STEPS)
         signer = sign(dist, options.sign_key) if options.sign_key is not None else None
-    except NotServed as error:
+    except ToolError as error:
         sys.exit(f"make release: {error}")
-    say(f"built {release.name} from commit {release.commit[:12]} in dist/:")
+    log(f"built {release.name} from commit {release.commit[:12]} in dist/:")
     for file in sorted(dist.iterdir()):
-        say(f"  {file.stat().st_size / 1e6:6.1f} MB  {file.name}")
+        log(f"  {file.stat().st_size / 1e6:6.1f} MB  {file.name}")
     if signer is None:
-        say(
+        log(
             "the release is not signed. Before you publish it, run:\n  ssh-keygen -Y sign -n file -f "
             "~/.ssh/id_ed25519 dist/SHA256SUMS"
         )
-    say(f"to verify the release, users add `{signer or f'{_SIGNER} YOUR-PUBLIC-KEY'}` to allowed_signers and run:")
-    say(f"  ssh-keygen -Y verify -f allowed_signers -I {_SIGNER} -n file -s {SUMS}.sig < {SUMS}")
-    say("to publish the release, log in to the registry and to GitHub, then run:\n  sh dist/publish.sh")
+    log(f"to verify the release, users add `{signer or f'{_SIGNER} YOUR-PUBLIC-KEY'}` to allowed_signers and run:")
+    log(f"  ssh-keygen -Y verify -f allowed_signers -I {_SIGNER} -n file -s {CHECKSUMS_FILE}.sig < {CHECKSUMS_FILE}")
+    log("to publish the release, log in to the registry and to GitHub, then run:\n  sh dist/publish.sh")
 
 
 if __name__ == "__main__":

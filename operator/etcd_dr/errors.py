@@ -585,7 +585,7 @@ class Failure:
     @property
     def is_refusal(self) -> bool:
         """Whether the service is running but inaccessible because of a credential, role or certificate problem."""
-        return self.code in _REFUSALS
+        return self.code in _ACCESS_ERROR_CODES
 
     @property
     def what_it_does(self) -> str:
@@ -597,4 +597,4 @@ class Failure:
         return "is running, but denies access" if self.is_refusal else "is not responding"
 
 
-_REFUSALS = frozenset({AccessDenied.code, TlsRefused.code, NodeDenied.code, ApiDenied.code})
+_ACCESS_ERROR_CODES = frozenset({AccessDenied.code, TlsRefused.code, NodeDenied.code, ApiDenied.code})

@@ -16,7 +16,7 @@ _PIDFD_SEND_SIGNAL = 424
 _PIDFD_OPEN = 434
 
 
-def _call(name: str, *arguments: int | bytes | None) -> int:
+def _call_libc(name: str, *arguments: int | bytes | None) -> int:
     function = getattr(ctypes.CDLL(None, use_errno=True), name)
     function.restype = ctypes.c_long
     c_arguments = [ctypes.c_long(argument) if isinstance(argument, int) else argument for argument in arguments]
@@ -28,19 +28,19 @@ def _call(name: str, *arguments: int | bytes | None) -> int:
 
 def _memfd_create(name: str) -> int:
     close_on_exec = 1
-    return _call("memfd_create", os.fsencode(name), close_on_exec)
+    return _call_libc("memfd_create", os.fsencode(name), close_on_exec)
 
 
 def _copy_file_range(source: int, target: int, count: int) -> int:
-    return _call("copy_file_range", source, None, target, None, count, 0)
+    return _call_libc("copy_file_range", source, None, target, None, count, 0)
 
 
 def _pidfd_open(pid: int) -> int:
-    return _call("syscall", _PIDFD_OPEN, pid, 0)
+    return _call_libc("syscall", _PIDFD_OPEN, pid, 0)
 
 
 def _pidfd_send_signal(pidfd: int, signal_number: int) -> None:
-    _call("syscall", _PIDFD_SEND_SIGNAL, pidfd, signal_number, None, 0)
+    _call_libc("syscall", _PIDFD_SEND_SIGNAL, pidfd, signal_number, None, 0)
 
 
 memfd_create: Callable[[str], int] = getattr(os, "memfd_create", _memfd_create)

@@ -18,10 +18,10 @@ from pathlib import Path
 from etcd_dr import boltdb
 from etcd_dr.boltdb.extending import extend_database
 from etcd_dr.boltdb.records import NewRecords
-from etcd_dr.domain.changes.payload import PayloadWriter, place_of
-from etcd_dr.domain.protobuf import encoded_field
+from etcd_dr.domain.changes.payload import PayloadWriter, revision_key
+from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.workflows.changes.compare import ChangeDigests
-from fakes.catalogue import snapshot
+from fakes.catalog import snapshot
 from fakes.etcd_database import EtcdDatabase
 from fakes.stored_changes import changes_of
 
@@ -42,14 +42,14 @@ def main() -> None:
         plain.write_bytes(begun.to_bytes())
         after = begun.revision + old
         digests, spent = ChangeDigests(Path(directory)), 0.0
-        digests.begin(snapshot("2026-08-20").id, after=after)
+        digests.reset(snapshot("2026-08-20").id, after=after)
         with NewRecords(Path(directory)) as records:
             for part in _parts(begun.revision + 1, old, OLD_BYTES):
                 records.add(changes_of(part))
             for part in _parts(after + 1, changes, CHANGE_BYTES):
                 first, payload = _segment(part)
                 at = time.process_time()
-                digests.take_in(payload, first)
+                digests.add_payload(payload, first)
                 spent += time.process_time() - at
                 records.add(changes_of(part))
             records.seal()
@@ -75,16 +75,16 @@ def _parts(first: int, count: int, size_bytes: int) -> Iterator[list[tuple[bytes
         part = []
         for revision in range(begin, min(begin + AT_ONCE, first + count)):
             key = b"/registry/pods/namespace-%03d/pod-%08d" % (revision % 200, revision)
-            numbers = encoded_field(2, revision) + encoded_field(3, revision) + encoded_field(4, 1)
-            record = encoded_field(1, key) + numbers + encoded_field(5, os.urandom(size_bytes))
-            part.append((place_of(revision), record))
+            numbers = encode_field(2, revision) + encode_field(3, revision) + encode_field(4, 1)
+            record = encode_field(1, key) + numbers + encode_field(5, os.urandom(size_bytes))
+            part.append((revision_key(revision), record))
         yield part
 
 
 def _segment(records: list[tuple[bytes, bytes]]) -> tuple[int, bytes]:
     writer, first = PayloadWriter(), int.from_bytes(records[0][0][:8])
     for _, record in records:
-        writer.revision([encoded_field(2, record)], received_ms=1)
+        writer.add_revision([encode_field(2, record)], received_ms=1)
     return first, writer.payload()
 
 

@@ -27,7 +27,7 @@ from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
-from etcd_dr.workflows.health.check_health import HealthWatch, remember
+from etcd_dr.workflows.health.check_health import HealthMonitor, add_to_history
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from fakes.etcd import FakeCluster, FakeEtcdConnector, FakeMember
 from fakes.etcd_section import etcd_section
@@ -55,7 +55,7 @@ def main() -> None:
         f"rules with history ({len(past)} rounds)", rounds, lambda: health_report(seen, cluster="bench", history=past)
     )
     fakes = FakeCluster(*(FakeMember(f"m{n}", n, f"https://m{n}.example:2379") for n in range(1, members + 1)))
-    measure("over fakes", rounds, watch(FakeEtcdConnector(fakes), FakeMemberProbe(fakes)).round)
+    measure("over fakes", rounds, watch(FakeEtcdConnector(fakes), FakeMemberProbe(fakes)).run_round)
     with tempfile.TemporaryDirectory() as directory:
         settings = ClusterSettings(size=members)
         binaries = preferred_etcd_binaries(os.environ)
@@ -71,25 +71,27 @@ def measure_real(cluster: LocalCluster, rounds: int) -> None:
     name = f"etcd {cluster.binaries.version}, mTLS"
     with_peers = watch(connector, probe, peers_every=timedelta(0))
     without = watch(connector, probe)
-    without.round()
-    measure(name, rounds, without.round)
-    measure(f"{name}, with peer ports", rounds, with_peers.round)
+    without.run_round()
+    measure(name, rounds, without.run_round)
+    measure(f"{name}, with peer ports", rounds, with_peers.run_round)
     cluster.members[-1].pause()
     try:
-        measure(f"{name}, one stands still", min(rounds, 3), without.round)
+        measure(f"{name}, one stands still", min(rounds, 3), without.run_round)
     finally:
         cluster.members[-1].resume()
 
 
-def watch(connector: EtcdConnector, probe: MemberProbe, *, peers_every: timedelta = timedelta(hours=1)) -> HealthWatch:
+def watch(
+    connector: EtcdConnector, probe: MemberProbe, *, peers_every: timedelta = timedelta(hours=1)
+) -> HealthMonitor:
     observer = ClusterObserver(connector, probe, clock=SystemClock())
-    return HealthWatch(cluster="bench", observer=observer, events=RecordingEvents(), peers_every=peers_every)
+    return HealthMonitor(cluster="bench", observer=observer, events=RecordingEvents(), peer_probe_interval=peers_every)
 
 
 def four_hours_of(seen: Observation) -> tuple[Observation, ...]:
     history: tuple[Observation, ...] = ()
     for half_minute in range(480, 0, -1):
-        history = remember(history, earlier(seen, minutes=half_minute / 2))
+        history = add_to_history(history, earlier(seen, minutes=half_minute / 2))
     return history
 
 

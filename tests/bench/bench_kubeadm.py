@@ -101,14 +101,14 @@ def started(cluster: KubeadmCluster) -> tuple[float, float]:
     for machine in others:
         machine.run("sh", "-c", _START, "sh", "etcd")
     first.run("sh", "-c", f"{_START}systemctl restart kubelet", "sh", "kube-apiserver")
-    until(first, lambda server: server.unready(deadline=5) is not None)
+    until(first, lambda server: server.failing_ready_checks(deadline=5) is not None)
     first.run("sh", "-c", _START, "sh", *reversed(_LEADERS))
-    until(first, lambda server: not server.try_out("floor", deadline=5).missing)
+    until(first, lambda server: not server.advance_trial("floor", deadline=5).missing)
     pod_seconds = time.monotonic() - begun
     for machine in others:
         machine.run("sh", "-c", _START, "sh", "kube-apiserver", *_LEADERS)
     for machine in machines:
-        until(machine, lambda server: not server.unready(deadline=5))
+        until(machine, lambda server: not server.failing_ready_checks(deadline=5))
     return pod_seconds, time.monotonic() - begun
 
 

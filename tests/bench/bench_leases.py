@@ -49,7 +49,7 @@ def main() -> None:
         api = open_api(kubeconfig=server.admin_kubeconfig, namespace="default")
         names = [f"c{number}" for number in range(leases)]
         first = holder("a", names, api, timings)
-        first.renew_and_share()
+        first.renew_and_balance()
         measure(first, leases)
         if asked.take_over or asked.smallest:
             measure_take_over(holder("b", names, api, timings), names, retry_seconds=timings.retry_seconds)
@@ -60,7 +60,7 @@ def measure(first: LeaseHolder, leases: int) -> None:
     seconds, cpu = [], cpu_seconds()
     for _ in range(ROUNDS):
         begun = time.monotonic()
-        first.renew_and_share()
+        first.renew_and_balance()
         seconds.append(time.monotonic() - begun)
     cpu = (cpu_seconds() - cpu) / ROUNDS
     print(
@@ -73,7 +73,7 @@ def measure_take_over(second: LeaseHolder, names: list[str], *, retry_seconds: f
     """The first holder's last round is just over."""
     died = time.monotonic()
     while not all(second.leads(name) for name in names):
-        second.renew_and_share()
+        second.renew_and_balance()
         time.sleep(retry_seconds)
     print(f"take-over of {len(names)} leases after a death: {time.monotonic() - died - retry_seconds:.1f} s")
 
@@ -81,7 +81,7 @@ def measure_take_over(second: LeaseHolder, names: list[str], *, retry_seconds: f
 def holder(name: str, names: list[str], api: KubernetesApi, timings: LeaseTimings) -> LeaseHolder:
     return LeaseHolder(
         clusters=names,
-        me=name,
+        replica_name=name,
         leases=KubernetesLeases(api, group="etcd-dr", clusters=names, seconds=timings.request_seconds),
         timings=timings,
         context=fake_context(clock=SystemClock()),

@@ -33,13 +33,13 @@ from bench.bench_recording import cpu_seconds
 from bench.bench_save import recipient
 from bench.etcd_files import SMALLEST, Shape, fill
 from bench.kubernetes_values import pod_value
-from etcd_dr.domain.protobuf import encoded_field
+from etcd_dr.domain.protobuf import encode_field
 from fakes.etcd_section import etcd_section
 from real.operator_process import OperatorUnderTest
 from real.peers.local_cluster import ClusterSettings, LocalCluster, preferred_etcd_binaries
 
 PODS = Shape("pods", 72_000, 1024, make_value=pod_value)
-PUT = encoded_field(1, b"/registry/leases/bench") + encoded_field(2, b"x" * 500)
+PUT = encode_field(1, b"/registry/leases/bench") + encode_field(2, b"x" * 500)
 FLAGS = ("--max-txn-ops=20000", "--max-request-bytes=33554432", "--quota-backend-bytes=8589934592")
 
 

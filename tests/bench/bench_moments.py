@@ -37,19 +37,19 @@ from bench.processor_time import cpu_of_children
 from etcd_dr import boltdb
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, parse_recipients, read_identity_files
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock, SystemTokens
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.config.stores import DirectorySection
 from etcd_dr.domain.changes.payload import PayloadWriter
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.protobuf import encoded_field
+from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.changes.store import Recorded, store_segment
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.watched.import_file import ImportOrder, import_file
+from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
+from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.events import RecordingEvents, RecordingProgress
 from fakes.toolset import GivenToolset
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
@@ -121,7 +121,7 @@ def toolset(world: Path) -> GivenToolset:
         layout=LAYOUT,
         encoder=EnvelopeEncoder(zstd_level=1, recipients=parse_recipients((recipient,))),
         decoder=EnvelopeDecoder(read_identity_files([identity])),
-        files=PartFiles(),
+        files=AtomicFileSink(),
         scratch=DirectoryScratch(world / "scratch"),
     )
 
@@ -136,15 +136,15 @@ def make_world(world: Path, shape: Shape, changes: int, binaries: EtcdBinaries) 
     compacted = making / "compacted.db"
     save_compacted(shape, compacted, binaries)
     ports = toolset(making)
-    order = ImportOrder(taken_by="bench", taken_at=_TAKEN_AT)
-    snapshot = import_file(compacted, order, read_catalogue(ports.archive), ports=ports).snapshot
+    order = ImportRequest(taken_by="bench", taken_at=_TAKEN_AT)
+    snapshot = import_file(compacted, order, read_catalog(ports.archive), dependencies=ports).snapshot
     written = Writer(newest_keys(compacted), snapshot.manifest.database.revision)
     at, first, previous = snapshot.taken_at, written.revision + 1, None
     for _ in range(_SEGMENTS):
         until, payload = at + timedelta(seconds=10), PayloadWriter()
         for _ in range(changes // _SEGMENTS):
-            payload.revision([written.change()], received_ms=int(at.timestamp() * 1000))
-        recorded = Recorded(first, written.revision, at, until, payload.changes, payload.payload(), "")
+            payload.add_revision([written.change()], received_ms=int(at.timestamp() * 1000))
+        recorded = RecordedBatch(first, written.revision, at, until, payload.changes, payload.payload(), "")
         _, previous = store_segment(ports.archive, snapshot.id, recorded, encoder=ports.encoder, previous=previous)
         at, first = until, written.revision + 1
     compacted.unlink()
@@ -202,8 +202,8 @@ class Writer:
             key, value = b"/registry/pods/new/pod-%d" % self.revision, pod_value(self._random, 1024)
         created, version = self._keys.get(key, (self.revision, 0))
         self._keys[key] = created, version + 1
-        numbers = encoded_field(2, created) + encoded_field(3, self.revision) + encoded_field(4, version + 1)
-        return encoded_field(2, encoded_field(1, key) + numbers + encoded_field(5, value))
+        numbers = encode_field(2, created) + encode_field(3, self.revision) + encode_field(4, version + 1)
+        return encode_field(2, encode_field(1, key) + numbers + encode_field(5, value))
 
 
 def lease_value(randomness: random.Random) -> bytes:

@@ -31,10 +31,10 @@ from bench.etcd_files import BENCH_DIRECTORY, Shape, snapshot_file
 from bench.private_memory import PrivateMemory
 from bench.processor_time import cpu_of_children
 from etcd_dr.adapters.programs import free_ports, start_child
-from etcd_dr.boltdb.extending import cut_behind_pages, extend_database
+from etcd_dr.boltdb.extending import extend_database, truncate_after_pages
 from etcd_dr.boltdb.records import NewRecords
-from etcd_dr.domain.changes.payload import PayloadWriter, cut
-from etcd_dr.domain.protobuf import encoded_field
+from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload
+from etcd_dr.domain.protobuf import encode_field
 from real.peers.local_cluster import EtcdBinaries, preferred_etcd_binaries
 
 SECONDS_TARGET, MEMORY_TARGET_MB = 2.0, 60
@@ -65,11 +65,11 @@ class KubernetesShape(Shape):
 
     def value(self, randomness: random.Random, number: int) -> bytes:
         _, version, kind = _KINDS[number % len(_KINDS)]
-        metadata = encoded_field(1, f"object-{number:08d}") + encoded_field(
+        metadata = encode_field(1, f"object-{number:08d}") + encode_field(
             3, f"namespace-{number % self.namespaces:03d}"
         )
-        body = encoded_field(1, metadata) + encoded_field(2, randomness.randbytes(self.value_bytes))
-        return b"k8s\0" + encoded_field(1, encoded_field(1, version) + encoded_field(2, kind)) + encoded_field(2, body)
+        body = encode_field(1, metadata) + encode_field(2, randomness.randbytes(self.value_bytes))
+        return b"k8s\0" + encode_field(1, encode_field(1, version) + encode_field(2, kind)) + encode_field(2, body)
 
 
 OBJECTS = KubernetesShape("objects-300MB", 74_000, 3_500)
@@ -124,11 +124,11 @@ def written_behind(base: Path, shape: KubernetesShape) -> Path:
         payload, randomness, first = PayloadWriter(), random.Random(shape.name), 1000
         for number in range(shape.key_count):
             said = (shape.key(number), first + number, first + number, 1, shape.value(randomness, number))
-            record = b"".join(encoded_field(*field) for field in enumerate(said, 1))
-            payload.revision([encoded_field(2, record)], received_ms=0)
-        cut_behind_pages(shutil.copyfile(base, making))
+            record = b"".join(encode_field(*field) for field in enumerate(said, 1))
+            payload.add_revision([encode_field(2, record)], received_ms=0)
+        truncate_after_pages(shutil.copyfile(base, making))
         with NewRecords(BENCH_DIRECTORY) as records:
-            records.add(cut(payload.payload(), first))
+            records.add(parse_payload(payload.payload(), first))
             records.seal()
             extend_database(making, records)
         making.rename(target)

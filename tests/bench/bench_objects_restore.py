@@ -29,7 +29,7 @@ import tempfile
 import time
 from pathlib import Path
 
-from etcd_dr.ports.kubernetes import Document
+from etcd_dr.ports.kubernetes import KubernetesObject
 from real.lost_objects import administrator, command_for
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.kube_controllers import KubeControllers, takes_pods
@@ -55,7 +55,7 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--smallest", action="store_true", help="one round, to see that all of it runs")
     asked = parser.parse_args()
-    programs = next(envtest.find_clusters(os.environ), None)
+    programs = next(envtest.find_control_plane_dirs(os.environ), None)
     tools = Path(os.environ.get("ETCD_DR_TOOLS_DIR") or ".tools").absolute()
     kubectl = shutil.which("kubectl", path=f"{tools / 'bin'}:{os.environ.get('PATH', '')}")
     if programs is None or kubectl is None:
@@ -65,11 +65,11 @@ def main() -> None:
         tempfile.TemporaryDirectory(prefix="etcd-dr-bench-") as directory,
         KubeApiserver(
             Path(directory),
-            program=programs / envtest.PROGRAM,
+            program=programs / envtest.API_SERVER,
             etcd_binaries=preferred_etcd_binaries(os.environ),
             has_controllers=True,
         ) as server,
-        KubeControllers(server, program=programs / envtest.CONTROLLERS),
+        KubeControllers(server, program=programs / envtest.CONTROLLER_MANAGER),
     ):
         names = [f"shop-{number}" for number in range(1 if asked.smallest else asked.rounds)]
         rounds = [measured(server, name, Path(directory), kubectl) for name in names]
@@ -125,7 +125,7 @@ def measured_many(
     return restore(server, namespace, directory)[1], theirs
 
 
-def restore(server: KubeApiserver, namespace: str, directory: Path) -> tuple[int, float, list[Document]]:
+def restore(server: KubeApiserver, namespace: str, directory: Path) -> tuple[int, float, list[KubernetesObject]]:
     """Bring a deleted namespace back; return how many objects were created, in which time, and what became of each."""
     done = command_for(server, directory)(
         "objects", "restore", "-n", namespace, "--before-deletion", "--yes", "-o", "json"
@@ -137,7 +137,7 @@ def restore(server: KubeApiserver, namespace: str, directory: Path) -> tuple[int
     return int(said[1]), 60 * int(said[2] or 0) + float(said[3]), done.document["results"]
 
 
-def create(kubectl: list[str], items: list[Document]) -> float:
+def create(kubectl: list[str], items: list[KubernetesObject]) -> float:
     """Create what was saved, and return the seconds."""
     text = json.dumps({"apiVersion": "v1", "kind": "List", "items": items})
     begun = time.perf_counter()
@@ -148,7 +148,7 @@ def create(kubectl: list[str], items: list[Document]) -> float:
     return seconds
 
 
-def clean(saved: Document) -> Document:
+def clean(saved: KubernetesObject) -> KubernetesObject:
     """Return an object without what belongs to its first life."""
     metadata = {name: value for name, value in saved["metadata"].items() if name not in _OF_A_LIFE}
     return {**saved, "metadata": metadata, "status": None}

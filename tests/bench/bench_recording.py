@@ -18,7 +18,7 @@ from typing import Any
 
 import grpc
 
-from etcd_dr.domain.protobuf import encoded_field, message_of
+from etcd_dr.domain.protobuf import encode_field, parse_protobuf
 from real.peers.local_cluster import ClusterSettings, LocalCluster, preferred_etcd_binaries
 from real.recording_rig import RecordingRig
 
@@ -118,13 +118,13 @@ def _transaction(first: int, together: int) -> bytes:
     puts = b""
     for number in range(first, first + together):
         key = b"/registry/leases/kube-node-lease/node-%06d" % (number % KEYS)
-        put = encoded_field(1, key) + encoded_field(2, os.urandom(VALUE_BYTES))
-        puts += encoded_field(2, encoded_field(2, put))
+        put = encode_field(1, key) + encode_field(2, os.urandom(VALUE_BYTES))
+        puts += encode_field(2, encode_field(2, put))
     return puts
 
 
 def _revision(answer: bytes) -> int:
-    return message_of(message_of(answer).texts[1]).integers[3]
+    return parse_protobuf(parse_protobuf(answer).byte_strings[1]).integers[3]
 
 
 if __name__ == "__main__":

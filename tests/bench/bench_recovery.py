@@ -29,12 +29,12 @@ from pathlib import Path
 
 from bench.etcd_files import BENCH_DIRECTORY, SMALLEST, Shape, snapshot_file
 from bench.kubernetes_values import pod_value
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.report import RecoveryReport
 from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file
 from etcd_dr.workflows.transfer import fetch_snapshot
-from etcd_dr.workflows.watched.import_file import ImportOrder, import_file
 from fakes.context import fake_context
 from fakes.toolset import GivenToolset
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster, preferred_etcd_binaries
@@ -132,21 +132,21 @@ def keep(file: Path, rig: RecoveryRig) -> None:
         layout=LAYOUT,
         encoder=snapshots.encoder,
     )
-    import_file(file, ImportOrder(taken_by="bench"), snapshots.catalogue, ports=ports)
+    import_file(file, ImportRequest(taken_by="bench"), snapshots.catalog, dependencies=ports)
 
 
 def measure_minimum(rig: RecoveryRig, plan: Plan, binaries: EtcdBinaries) -> Minimum:
     rig.end_all()
     work = rig.directory / "minimum"
     work.mkdir()
-    snapshot = rig.snapshots.catalogue.snapshots[0]
+    snapshot = rig.snapshots.catalog.snapshots[0]
     download = timed(
         lambda: fetch_snapshot(
             Archive(rig.snapshots.store, LAYOUT, fake_context()),
             snapshot.manifest,
             work / "snapshot.db",
             decoder=rig.snapshots.decoder,
-            files=PartFiles(),
+            files=AtomicFileSink(),
         )
     )
     restore = timed(lambda: restore_once(plan, work, binaries))

@@ -25,10 +25,10 @@ from bench.processor_time import cpu_ratio
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.signatures import SignedRecord
-from etcd_dr.domain.snapshots.proof import ProofName
-from etcd_dr.workflows.archive import Archive, unnamed_snapshots
+from etcd_dr.domain.snapshots.verification import VerificationName
+from etcd_dr.workflows.archive import Archive, read_unreferenced_snapshots
 from etcd_dr.workflows.snapshots.commit import put_manifest
-from fakes.catalogue import snapshot
+from fakes.catalog import snapshot
 from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore
 from fakes.signers import Person
@@ -69,15 +69,15 @@ def fill(directory: Path, owner: Person, count: int) -> None:
     store.signatures = owner.signatures(trusting=[owner])
     for number in range(count, 0, -1):
         made = snapshot(now - number * timedelta(hours=1), stored=b"x" * 100)
-        names = {str(ProofName(each.level, each.at, made.id.token)): each for each in made.proofs}
+        names = {str(VerificationName(each.level, each.at, made.id.token)): each for each in made.verifications}
         manifest = made.manifest.replace(
             proofs_at_commit={name: each.model_dump(mode="json") for name, each in names.items()},
-            previous=unnamed_snapshots(Archive(store, LAYOUT, fake_context())),
+            previous=read_unreferenced_snapshots(Archive(store, LAYOUT, fake_context())),
         )
         store.plant(LAYOUT.data(made.id), b"x" * 100)
         for name, each in names.items():
-            key = f"{LAYOUT.proofs(made.id)}{name}"
-            store.plant(key, store.signatures.sign(canonical_json(each), place=LAYOUT.place(key)))
+            key = f"{LAYOUT.verifications(made.id)}{name}"
+            store.plant(key, store.signatures.sign(canonical_json(each), record_path=LAYOUT.signing_path(key)))
         put_manifest(Archive(store, LAYOUT, fake_context()), manifest)
     for key in store.keys:
         path = directory / key
@@ -113,13 +113,13 @@ def seconds(command: list[str]) -> tuple[float, float]:
 def one_signature(owner: Person, times: int) -> tuple[float, float]:
     """Return the median seconds of signing a manifest, and of checking it."""
     signatures, record = owner.signatures(trusting=[owner]), canonical_json(snapshot("2026-08-20").manifest)
-    signatures.sign(record, place="prod/any")
+    signatures.sign(record, record_path="prod/any")
     signing, checking = [], []
     for _ in range(times):
         begun = time.perf_counter()
-        signed = signatures.sign(record, place="prod/any")
+        signed = signatures.sign(record, record_path="prod/any")
         between = time.perf_counter()
-        assert signatures.judge(SignedRecord.of(signed), place="prod/any").is_enough
+        assert signatures.verify(SignedRecord.of(signed), record_path="prod/any").is_acceptable
         signing.append(between - begun)
         checking.append(time.perf_counter() - between)
     return statistics.median(signing), statistics.median(checking)

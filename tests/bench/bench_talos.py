@@ -38,7 +38,7 @@ from bench.etcd_files import REPOSITORY
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.talos.members import TalosNodes
 from etcd_dr.adapters.talos.proto import machine_grpc, machine_pb2
-from etcd_dr.adapters.talos.talosconfig import read_talosconfig, tls_context
+from etcd_dr.adapters.talos.talosconfig import create_tls_context, read_talosconfig
 from etcd_dr.config.connections import TalosSection
 from fakes.etcd_database import EtcdDatabase
 from real.peers.talos.pki import Authority
@@ -134,7 +134,7 @@ def _bare(config: Path) -> float:
     host, port = context.nodes[0].split(":")
 
     async def read() -> float:
-        channel = Channel(host, int(port), ssl=tls_context(context))
+        channel = Channel(host, int(port), ssl=create_tls_context(context))
         begun = time.perf_counter()
         async with machine_grpc.MachineServiceStub(channel).EtcdSnapshot.open() as stream:
             await stream.send_message(machine_pb2.EtcdSnapshotRequest(), end=True)

@@ -95,7 +95,7 @@ def ways(plane: Plane, binaries: EtcdBinaries, directory: Path) -> Mapping[str, 
     def read(chosen: object = node) -> None:
         files = chosen.member_files(deadline=SECONDS)  # type: ignore[attr-defined]
         records = read_member_records(files, member_id=1)  # a look at the directory told it before
-        assert not records.unread, records.unread
+        assert not records.read_errors, records.read_errors
 
     def check() -> None:
         command = [Path(sys.executable).with_name("etcd-dr"), "--config", config, "upgrade", "check", "--to", "3.6"]

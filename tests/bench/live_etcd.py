@@ -12,7 +12,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from bench.etcd_files import BENCH_DIRECTORY
-from etcd_dr.adapters.local_cluster import MemberSettings
+from etcd_dr.adapters.local_cluster import LocalMemberSettings
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
 from etcd_dr.adapters.programs import free_ports
 from real.peers.local_cluster import EtcdBinaries, EtcdProcess
@@ -49,7 +49,7 @@ def serving(file: Path, binaries: EtcdBinaries) -> Iterator[LiveEtcd]:
         )
         client_tls = authority.issue("client", common_name="root", serves=False)
         client_port, peer_port = free_ports(2)
-        settings = MemberSettings(
+        settings = LocalMemberSettings(
             name="bench",
             data_dir=directory / "data",
             client_port=client_port,
@@ -72,7 +72,7 @@ def serving(file: Path, binaries: EtcdBinaries) -> Iterator[LiveEtcd]:
         shutil.rmtree(directory)
 
 
-def _restore(file: Path, settings: MemberSettings, binaries: EtcdBinaries) -> None:
+def _restore(file: Path, settings: LocalMemberSettings, binaries: EtcdBinaries) -> None:
     command = [
         binaries.etcdutl or binaries.etcdctl,
         "snapshot",

@@ -31,7 +31,7 @@ PROMISED = {
         | smallest, # MB | ours: hash_kv | # | # | # | # | # | # | # |
         smallest, # MB: ratio #, # MB private: …
         """,
-    "bench_catalogue": """
+    "bench_catalog": """
         | rclone lsl | # | # | # | # |
         | list, from the records | # | # | # | # |
         | list | # | # | # | # |

@@ -31,7 +31,7 @@ class Rig:
         return closing(self.connector.connect(self.connector.endpoints[index]))
 
     def admin(self, index: int = 0) -> closing[EtcdAdmin]:
-        return closing(self.admins.administer(self.connector.endpoints[index]))
+        return closing(self.admins.connect_admin(self.connector.endpoints[index]))
 
     def ask(self, call: Callable[..., T], *given: object, besides: str = "", **named: object) -> T:
         """Make a call as soon as etcd takes it: elections are waited out, and a refusal for the reason `besides`.

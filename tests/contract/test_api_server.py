@@ -137,43 +137,45 @@ def place(request: pytest.FixtureRequest) -> Iterator[Place]:
 def test_a_new_pod_is_followed_from_the_namespace_to_its_run(place: Place) -> None:
     """What is missing names the component that must act next."""
     name = f"trial-{uuid.uuid4().hex[:12]}"
-    assert place.server.unready(deadline=SECONDS) == ()  # the server that was named answers, not the kubeconfig's own
+    assert (
+        place.server.failing_ready_checks(deadline=SECONDS) == ()
+    )  # the server that was named answers, not the kubeconfig's own
 
-    assert all("account" in place.server.try_out(name, deadline=SECONDS).missing for _ in range(2))
+    assert all("account" in place.server.advance_trial(name, deadline=SECONDS).missing for _ in range(2))
     place.others.make_account(name)
-    assert all("kube-scheduler" in place.server.try_out(name, deadline=SECONDS).missing for _ in range(2))
+    assert all("kube-scheduler" in place.server.advance_trial(name, deadline=SECONDS).missing for _ in range(2))
     place.others.bind(name, NODE)
-    waiting = place.server.try_out(name, deadline=SECONDS)
+    waiting = place.server.advance_trial(name, deadline=SECONDS)
     assert ("kubelet" in waiting.missing, waiting.node) == (True, NODE)
     place.others.run(name)
-    done = place.server.try_out(name, deadline=SECONDS)
-    assert (done.missing, done.node, done.refused) == ("", NODE, "")
+    done = place.server.advance_trial(name, deadline=SECONDS)
+    assert (done.missing, done.node, done.rejection) == ("", NODE, "")
 
-    place.server.end_trial(name, deadline=SECONDS)
-    place.server.end_trial(name, deadline=SECONDS)
+    place.server.delete_trial(name, deadline=SECONDS)
+    place.server.delete_trial(name, deadline=SECONDS)
 
 
 def test_a_lead_is_ended_once_and_never_under_a_holder_who_renewed_it(place: Place) -> None:
     """Two recoveries, or a leader that lives after all, do no harm to one another."""
-    lead = place.server.lead("kube-scheduler", deadline=SECONDS)
+    lead = place.server.leader_lease("kube-scheduler", deadline=SECONDS)
     assert lead is not None
     assert lead.holder == "kube-scheduler-of-before"
 
-    assert place.server.end_lead(lead, deadline=SECONDS)
+    assert place.server.release_leader_lease(lead, deadline=SECONDS)
 
-    assert not place.server.end_lead(lead, deadline=SECONDS)
-    assert place.server.lead("kube-scheduler", deadline=SECONDS) is None
-    assert place.server.lead("nobody", deadline=SECONDS) is None
+    assert not place.server.release_leader_lease(lead, deadline=SECONDS)
+    assert place.server.leader_lease("kube-scheduler", deadline=SECONDS) is None
+    assert place.server.leader_lease("nobody", deadline=SECONDS) is None
 
 
 def test_what_a_kubelet_said_before_the_data_was_saved_does_not_count(place: Place) -> None:
     """Its node looks ready in restored data, whatever became of it since."""
     later = place.since + 1_000_000_000
 
-    assert place.server.lacking(since=0, deadline=SECONDS) == ()
-    assert place.server.silent_nodes(since=0, deadline=SECONDS) == ()
-    assert place.server.silent_nodes(since=later, deadline=SECONDS) == (NODE,)
-    assert place.server.lacking(since=later, deadline=SECONDS) == (f"node {NODE} is not ready",)
+    assert place.server.control_plane_problems(since=0, deadline=SECONDS) == ()
+    assert place.server.unresponsive_nodes(since=0, deadline=SECONDS) == ()
+    assert place.server.unresponsive_nodes(since=later, deadline=SECONDS) == (NODE,)
+    assert place.server.control_plane_problems(since=later, deadline=SECONDS) == (f"node {NODE} is not ready",)
 
 
 def test_requests_without_an_answer_are_seen_beside_the_nodes(place: Place) -> None:
@@ -201,6 +203,6 @@ def test_a_certificate_that_is_refused_is_told_from_a_server_that_is_down(kube_a
 def _reason(url: str, kubeconfig: bytes) -> object:
     server = open_api_server(ApiAccess(url, kubeconfig))
     with pytest.raises(ApiUnreachable) as raised:
-        server.unready(deadline=SECONDS)
+        server.failing_ready_checks(deadline=SECONDS)
     server.close()
     return raised.value.context.get("reason")

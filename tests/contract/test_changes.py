@@ -19,7 +19,7 @@ from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.changes import GrpcChangeFeed
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.etcd.connection import MemberConnection
-from etcd_dr.domain.changes.payload import PayloadWriter, cut
+from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.errors import Cancelled, EtcdError, MemberTimeout, RevisionUnavailable
 from etcd_dr.ports.etcd import ChangeFeed, KeyHistory, ReceivedChanges
@@ -54,7 +54,7 @@ class FakeRig:
         del self._cluster.leases[lease]
 
     def feed(self, since: int | None = None) -> AbstractContextManager[ChangeFeed]:
-        return FakeChangeFeeds(self._cluster).follow(self._cluster["m1"].endpoint, since=since, deadline=SECONDS)
+        return FakeChangeFeeds(self._cluster).open_feed(self._cluster["m1"].endpoint, since=since, deadline=SECONDS)
 
     def past(self) -> AbstractContextManager[KeyHistory]:
         return boltdb.open_versions(file_of(self._cluster.history))
@@ -102,7 +102,7 @@ class MemberRig:
             member.kill()
 
     def feed(self, since: int | None = None) -> AbstractContextManager[ChangeFeed]:
-        return self.connector.follow(self.endpoint, since=since, deadline=SECONDS)
+        return self.connector.open_feed(self.endpoint, since=since, deadline=SECONDS)
 
     def past(self) -> AbstractContextManager[KeyHistory]:
         return self.connector.history(self.endpoint, deadline=SECONDS)
@@ -137,8 +137,8 @@ def changes_of(received: list[ReceivedChanges]) -> list[tuple[int, int, bytes]]:
     writer = PayloadWriter()
     for changes in received:
         for events in changes.revisions:
-            writer.revision(events, received_ms=1)
-    found = cut(writer.payload(), received[0].first)
+            writer.add_revision(events, received_ms=1)
+    found = parse_payload(writer.payload(), received[0].first)
     return [(each.revision, each.sub, each.record) for each in found]
 
 
@@ -154,7 +154,7 @@ class ChangeFeedContract:
             changes = changes_of(taken(feed, last))
 
         assert [each[:2] for each in changes] == [(first, 0), (first, 1), (second, 0), (second, 1), (last, 0)]
-        assert (feed.opened.revision, changes[2][2].endswith(A)) == (first, True)
+        assert (feed.initial_position.revision, changes[2][2].endswith(A)) == (first, True)
 
     def test_without_a_revision_it_begins_with_the_next_one_and_names_leases(self, rig: Rig) -> None:
         """`opened` says which one was the last before it. A lease that is gone was granted no time."""
@@ -166,7 +166,7 @@ class ChangeFeedContract:
             rig.revoke(lease)
             assert (granted, feed.granted_seconds(lease, deadline=SECONDS)) == (600, 0)
 
-        assert (feed.opened.revision, changes.first, len(changes.revisions)) == (before, before + 1, 1)
+        assert (feed.initial_position.revision, changes.first, len(changes.revisions)) == (before, before + 1, 1)
         assert changes.leases == {lease}
 
     def test_what_was_compacted_is_said_and_not_left_out(self, rig: Rig) -> None:
@@ -277,17 +277,17 @@ def keeps_its_history(rig: Rig | DirectoryRig, *readers: Callable[[], AbstractCo
             ),
             *(KeyVersion(B, first, b"1", first, 1), KeyVersion(A, first, b"1", first, 1)),
         ]
-        assert history.at({A: first, B: second, C: first}) == {A: KeyVersion(A, first, b"1", first, 1)}
-        assert (history.at({A: second})[A].value, history.at({})) == (b"2", {})
+        assert history.versions_at({A: first, B: second, C: first}) == {A: KeyVersion(A, first, b"1", first, 1)}
+        assert (history.versions_at({A: second})[A].value, history.versions_at({})) == (b"2", {})
 
     untouched, kept, last = last, rig.write((B, b"2")), rig.write((A, b"4"))
     rig.compact(kept)
     for history in histories():  # the state at the compaction is still there, and what was before is refused
         assert (history.revision, history.compact_revision) == (last, kept)
         assert [change.revision for change in history.changes()] == [last]
-        assert {key: each.value for key, each in history.at({A: kept, B: kept}).items()} == {A: b"3", B: b"2"}
+        assert {key: each.value for key, each in history.versions_at({A: kept, B: kept}).items()} == {A: b"3", B: b"2"}
         with pytest.raises(RevisionUnavailable) as caught:
-            history.at({A: untouched})
+            history.versions_at({A: untouched})
         assert caught.value.context["reason"] == "compacted"
 
     rig.compact(last)
@@ -315,7 +315,7 @@ def test_member_and_its_snapshot_keep_a_history(fresh_cluster: Callable[..., Loc
         changes = list(history.changes())
         rig.compact(small[-1])
         with pytest.raises(RevisionUnavailable):
-            history.at({A: large[0]})
+            history.versions_at({A: large[0]})
 
     assert [change.revision for change in changes] == [*large, *small][::-1]
     assert {len(change.value) for change in changes if change.key == A} == {600_000}
@@ -325,7 +325,7 @@ def test_learner_serves_no_feed_and_a_member_that_hangs_no_history(fresh_cluster
     rig = MemberRig(fresh_cluster(size=1))
     learner = rig.cluster.add_learner()
 
-    with pytest.raises(EtcdError) as refused, rig.connector.follow(learner.endpoint, since=None, deadline=SECONDS):
+    with pytest.raises(EtcdError) as refused, rig.connector.open_feed(learner.endpoint, since=None, deadline=SECONDS):
         pytest.fail("it began")
     rig.cluster.members[0].pause()
     with pytest.raises(MemberTimeout), rig.connector.history(rig.endpoint, deadline=1.0) as history:

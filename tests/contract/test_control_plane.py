@@ -29,13 +29,13 @@ import psutil
 import pytest
 import yaml
 
-from etcd_dr.adapters.companions import NodeFiles
+from etcd_dr.adapters.companions import NodeCompanionSource
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.processes import command_line
 from etcd_dr.config.layers import resolve_target
 from etcd_dr.config.load import parse_config
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.recovery.plan import aside_name
+from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.snapshots.companions import CompanionLimits
 from etcd_dr.errors import Cancelled, ConfigError, FileUnreadable, NodeFault, NodeUnreachable
 from etcd_dr.hints import hint_commands
@@ -399,9 +399,13 @@ class DataContract:
         node.read_database(read.write)
         sight = node.look()
 
-        assert len(read.getvalue()) == sight.data.held_bytes == len(before)
+        assert len(read.getvalue()) == sight.data.deleted_database_bytes == len(before)
         assert sight.is_running is True
-        assert (sight.data.is_empty, sight.data.is_held_open, sight.data.ends_soon) == (True, True, False)
+        assert (sight.data.is_empty, sight.data.has_deleted_open_files, sight.data.will_exit_soon) == (
+            True,
+            True,
+            False,
+        )
         assert sight.data.peek is not None
 
     def test_log_that_was_deleted_under_etcd_is_missed(self, rig: Rig, node: Recovering) -> None:
@@ -410,7 +414,7 @@ class DataContract:
 
         data = node.look().data
 
-        assert (data.is_empty, data.is_whole, data.is_held_open) == (False, False, True)
+        assert (data.is_empty, data.is_whole, data.has_deleted_open_files) == (False, False, True)
 
     def test_files_are_put_where_none_is_and_read_whole_or_not_at_all(self, node: Recovering, files: Path) -> None:
         """Names may hold what a shell would act on."""
@@ -426,7 +430,7 @@ class DataContract:
     def test_file_takes_the_place_of_the_nodes_own_and_gives_it_back(self, node: Recovering, files: Path) -> None:
         """Nothing is lost on either way, and each may be gone twice."""
         path = f"{files}/it's $(a)/sa.key"
-        aside = f"{path}.{aside_name(node.id)}"
+        aside = f"{path}.{aside_suffix(node.id)}"
         node.put_file(path, b"own", mode=0o640)
 
         assert [node.replace_file(path, b"old\0", mode=0o600) for _ in range(2)] == [True, False]
@@ -503,7 +507,7 @@ class RealProcessContract(RealNode, ProcessContract):
         """Exactly the files that were named, byte for byte, under the node's name; what is not there is said."""
         body, there, lacking = bytes(range(256)), f"{rig.directory}/it's a $key.key", f"{rig.directory}/none.crt"
         node.put_file(there, body, mode=0o600)
-        files = NodeFiles(lambda: opened(rig.plane.section()), paths=[there, lacking])
+        files = NodeCompanionSource(lambda: opened(rig.plane.section()), paths=[there, lacking])
 
         gathered = files.gather(limits=CompanionLimits(), cancellation=CancellationSwitch())
         with contextlib.closing(opened(rig.plane.section())) as control:
@@ -635,7 +639,7 @@ class TestStaticPod(RealProcessContract, FarDataContract):
             node.lift_fence()
             wait_for(lambda: rig.plane.writer_runs("m1", kind="kube-scheduler"))
             name, top = "kube-scheduler.yaml", rig.files / "kubernetes"
-            (top / "manifests" / name).rename(top / aside_name(node.id) / name)
+            (top / "manifests" / name).rename(top / aside_suffix(node.id) / name)
 
             node.stop_etcd()
 
@@ -754,7 +758,7 @@ class TestPods(ProcessContract, DataContract):
         data = node.look().data
         node.stop_etcd()
 
-        assert (data.is_empty, data.is_whole, data.is_held_open) == (False, False, False)
+        assert (data.is_empty, data.is_whole, data.has_deleted_open_files) == (False, False, False)
 
     def test_secret_is_read_and_never_written(self, rig: PodsRig, node: Recovering) -> None:
         """Nor is a file of the keeper's own taken for the pod's: it would be gone with the keeper."""

@@ -13,7 +13,7 @@ from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.errors import Busy, JournalDamaged, ManifestVersionUnknown, UsageError
-from etcd_dr.ports.machine import JournalStore
+from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
 from fakes.clock import MORNING

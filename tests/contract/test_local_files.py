@@ -15,10 +15,10 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import DirectoryScratch, LocalScratchDirectories, MemoryScratch
 from etcd_dr.errors import FileExists, FileUnreadable, LocalStorageFull, UsageError
-from etcd_dr.ports.machine import ScratchSpace
+from etcd_dr.ports.files import ScratchSpace
 from fakes.local_files import FakeScratch
 from rows import rows
 
@@ -187,8 +187,8 @@ def no_hard_links(_part: Path, _destination: Path) -> None:
     raise OSError(errno.EPERM, "Operation not permitted")
 
 
-@rows("files", {"a disk": PartFiles(), "a stick with FAT has no hard links": PartFiles(link=no_hard_links)})
-def test_part_file_appears_whole_and_replaces_none_that_came_meanwhile(files: PartFiles, tmp_path: Path) -> None:
+@rows("files", {"a disk": AtomicFileSink(), "a stick with FAT has no hard links": AtomicFileSink(link=no_hard_links)})
+def test_part_file_appears_whole_and_replaces_none_that_came_meanwhile(files: AtomicFileSink, tmp_path: Path) -> None:
     target = tmp_path / "snapshot.db"
     first, second = (files.begin_file(target, overwrite=False) for _ in range(2))
     first.write(b"hello ")
@@ -211,6 +211,6 @@ def test_part_file_appears_whole_and_replaces_none_that_came_meanwhile(files: Pa
 )
 def test_impossible_destination_is_refused_at_once(tmp_path: Path, name: str, kind: type[Exception]) -> None:
     with pytest.raises(kind):
-        PartFiles().begin_file(tmp_path / name, overwrite=True, expected_bytes=1 << 60 if name == "huge.db" else 0)
+        AtomicFileSink().begin_file(tmp_path / name, overwrite=True, expected_bytes=1 << 60 if name == "huge.db" else 0)
 
     assert list(tmp_path.iterdir()) == []

@@ -13,14 +13,14 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock
 from etcd_dr.adapters.platforms.member_files import ShellMemberFiles
-from etcd_dr.adapters.platforms.shell import LocalShell, Shell, SshShell, Visit
+from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession, Shell, SshShell
 from etcd_dr.adapters.talos.member_files import TalosMemberFiles
 from etcd_dr.adapters.talos.members import TalosNodes
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.config.connections import SshSection, TalosSection
 from etcd_dr.domain.database import StoredVersions
 from etcd_dr.domain.nodes.talos import DATABASE_FILE, FileEntry
-from etcd_dr.domain.protobuf import encoded_field
+from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.errors import Cancelled, EtcdError, NodeError
 from etcd_dr.ports.control_plane import MemberFiles
 from fakes.bolt_file import BoltFile
@@ -33,16 +33,18 @@ from scenarios.file_traces import file_traces
 SECONDS = 120.0
 MEMBER = DATABASE_FILE.removesuffix("/snap/db")
 SNAPSHOT = f"{2:016x}-{9:016x}.snap"
-REQUEST = encoded_field(1, 5) + encoded_field(2, "PUT") + encoded_field(3, "/1/a")
+REQUEST = encode_field(1, 5) + encode_field(2, "PUT") + encode_field(3, "/1/a")
 Open = Callable[[Path], MemberFiles]
 
 
 def _over(shell: Shell) -> Open:
-    return lambda member: ShellMemberFiles(Visit.begin(shell, deadline=SECONDS), f"{member}/snap", f"{member}/wal")
+    return lambda member: ShellMemberFiles(
+        NodeSession.start(shell, deadline=SECONDS), f"{member}/snap", f"{member}/wal"
+    )
 
 
 def _open_fake(member: Path) -> MemberFiles:
-    return TalosMemberFiles(_fake_node(member), left=lambda: SECONDS, cancellation=CancellationSwitch())
+    return TalosMemberFiles(_fake_node(member), remaining_seconds=lambda: SECONDS, cancellation=CancellationSwitch())
 
 
 def _fake_node(member: Path) -> FakeNode:
@@ -93,7 +95,7 @@ class MemberFilesContract:
             assert 0 < len(read) <= len(there) - 3_000_000
         with contextlib.suppress(PeekFailed):  # Talos reads from the beginning only: there etcd gives its database
             assert files.database().versions == StoredVersions(cluster="3.5.0")
-        files.with_marks(files.logs)
+        files.find_v2_markers(files.logs)
         assert file_traces(member) == before
 
     def test_logs_with_marks_are_found_in_their_order(self, open_files: Open, member: Path) -> None:
@@ -101,11 +103,11 @@ class MemberFilesContract:
         files = open_files(member)
         first, second = sorted(files.logs)
 
-        found = files.with_marks([first, second])
+        found = files.find_v2_markers([first, second])
 
         assert list(found) in ([first], [first, second])
         assert found[first] in (None, (member / "wal" / first).read_bytes().rfind(b"\x12\x03PUT\x1a"))
-        assert dict(files.with_marks([])) == {}
+        assert dict(files.find_v2_markers([])) == {}
 
     def test_missing_directory_is_an_error_and_no_empty_list(self, open_files: Open, member: Path) -> None:
         """The log may lie apart: without it nothing is known of the next start."""
@@ -118,7 +120,7 @@ class MemberFilesContract:
 class TestShell(MemberFilesContract):
     @pytest.fixture
     def open_files(self) -> Open:
-        return _over(LocalShell("cp1", place="here", cancellation=CancellationSwitch()))
+        return _over(LocalShell("cp1", location="here", cancellation=CancellationSwitch()))
 
 
 class TestBusybox(MemberFilesContract):
@@ -130,7 +132,7 @@ class TestBusybox(MemberFilesContract):
         applets.mkdir()
         subprocess.run([busybox, "--install", "-s", applets], check=True)
         program = ("env", "-i", f"PATH={applets}", str(busybox), "sh")
-        return _over(LocalShell("cp1", place="here", cancellation=CancellationSwitch(), program=program))
+        return _over(LocalShell("cp1", location="here", cancellation=CancellationSwitch(), program=program))
 
 
 @pytest.fixture(scope="module")
@@ -165,14 +167,14 @@ class TestFakeTalos(MemberFilesContract):
             (member / "wal" / log.name).write_bytes(raw)
             marks.append(raw.rfind(b"\x12\x03PUT\x1a"))
 
-            assert _open_fake(member).with_marks([log.name]) == {log.name: marks[-1]}
+            assert _open_fake(member).find_v2_markers([log.name]) == {log.name: marks[-1]}
 
         assert any(mark % 1024 > 1024 - 6 for mark in marks)
 
     def test_reading_ends_on_request(self, member: Path) -> None:
         """A log may take minutes to arrive."""
         switch = CancellationSwitch()
-        files = TalosMemberFiles(_fake_node(member), left=lambda: SECONDS, cancellation=switch)
+        files = TalosMemberFiles(_fake_node(member), remaining_seconds=lambda: SECONDS, cancellation=switch)
         switch.cancel("SIGINT")
 
         with pytest.raises(Cancelled):
@@ -185,7 +187,7 @@ class TestFakeTalos(MemberFilesContract):
         node.files[f"{MEMBER}/wal/{log}"] = [(member / "wal" / log).read_bytes()[:1_000_000]]
 
         with pytest.raises(EtcdError):
-            TalosMemberFiles(node, left=lambda: SECONDS, cancellation=CancellationSwitch()).read(log)
+            TalosMemberFiles(node, remaining_seconds=lambda: SECONDS, cancellation=CancellationSwitch()).read(log)
 
 
 @pytest.mark.slow
@@ -200,7 +202,7 @@ class TestTalos(MemberFilesContract):
 
         def open_there(member: Path) -> MemberFiles:
             shutil.copytree(member, double.machines[0].node.path(MEMBER), dirs_exist_ok=True)
-            return TalosMemberFiles(node, left=lambda: SECONDS, cancellation=CancellationSwitch())
+            return TalosMemberFiles(node, remaining_seconds=lambda: SECONDS, cancellation=CancellationSwitch())
 
         yield open_there
         node.close()

@@ -14,12 +14,12 @@ from etcd_dr.adapters.context import CancellationSwitch, SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
-from etcd_dr.adapters.local_cluster.single_member import ThrowawayMembers
+from etcd_dr.adapters.local_cluster.single_member import TemporaryMemberHost
 from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.errors import EtcdError, MemberUnreachable, ToolFailed, ToolMissing
 from etcd_dr.ports.etcd import EtcdAdmin, EtcdMember
-from etcd_dr.ports.programs import MemberHost, RestoreOrder, Restorer, RunningMember
+from etcd_dr.ports.programs import MemberHost, MemberRestoreRequest, Restorer, RunningMember
 from fakes.etcd_database import EtcdDatabase
 from fakes.etcd_section import etcd_section
 from fakes.restorer import FakeRestorer
@@ -43,7 +43,7 @@ class Rig:
 
     def restored(self, name: str = "m") -> Path:
         data_dir, urls = self.directory / f"{name}.etcd", (self.host.peer_url,)
-        order = RestoreOrder(self.snapshot, data_dir, "drill", urls, {"drill": urls}, f"token-{name}")
+        order = MemberRestoreRequest(self.snapshot, data_dir, "drill", urls, {"drill": urls}, f"token-{name}")
         self.restorer.restore(order, server=self.server, cancellation=CancellationSwitch())
         return data_dir
 
@@ -60,13 +60,13 @@ def saved(etcd_binaries: EtcdBinaries, stock_tools: StockTools, tmp_path_factory
         return stock_tools.save_snapshot(cluster, directory / "saved.db").read_bytes()
 
 
-def throwaway_members(programs: InstalledPrograms) -> ThrowawayMembers:
+def throwaway_members(programs: InstalledPrograms) -> TemporaryMemberHost:
     def connect(endpoint: str, tls: TlsFiles) -> tuple[EtcdMember, EtcdAdmin]:
         access = etcd_section([endpoint], tls)
         connector = GrpcEtcdConnector(access, clock=SystemClock())
-        return connector.connect(endpoint), connector.administer(endpoint)
+        return connector.connect(endpoint), connector.connect_admin(endpoint)
 
-    return ThrowawayMembers(programs, connect=connect, clock=SystemClock())
+    return TemporaryMemberHost(programs, connect=connect, clock=SystemClock())
 
 
 @pytest.fixture

@@ -58,7 +58,7 @@ def failures(visit: HttpProbe) -> set[str]:
 
 def until_seen(rig: Rig, is_seen: Callable[[HttpProbe], bool]) -> HttpProbe:
     """Visit the first member until what an election or a connection between members brings is seen."""
-    return until(lambda: rig.probe.visit(rig.cluster.endpoints[0], deadline=SECONDS), is_seen)
+    return until(lambda: rig.probe.probe_http(rig.cluster.endpoints[0], deadline=SECONDS), is_seen)
 
 
 def is_whole(visit: HttpProbe) -> bool:
@@ -76,7 +76,7 @@ class MemberProbeContract:
 
         assert visit.metrics.value.has_leader
         assert visit.metrics.value.db_quota_bytes
-        assert visit.clock.value.certain_seconds < 1
+        assert visit.clock.value.min_skew_seconds < 1
         assert visit.certificate.value.role is CertificateRole.SERVER
         assert visit.command_line.value[0].endswith("etcd")
         assert any(word.startswith("--name") for word in visit.command_line.value)
@@ -86,9 +86,9 @@ class MemberProbeContract:
             rig.probe.certificate(url, role=CertificateRole.PEER, deadline=SECONDS)
             for url in (rig.peer_url, rig.peer_url.replace("https:", "http:"))
         )
-        ours, authority = rig.probe.own_certificates().value
+        ours, authority = rig.probe.local_certificates().value
 
-        assert (peer.value.role, peer.value.source, plain.was_asked) == (CertificateRole.PEER, rig.peer_url, False)
+        assert (peer.value.role, peer.value.source, plain.was_attempted) == (CertificateRole.PEER, rig.peer_url, False)
         assert peer.value.not_after > datetime.now(UTC)
         assert (ours.role, authority.role) == (CertificateRole.CLIENT, CertificateRole.CA)
         assert ours.is_signed_by(authority)
@@ -96,12 +96,12 @@ class MemberProbeContract:
     def test_url_that_is_none_is_an_answer(self, rig: Rig, tmp_path: Path) -> None:
         """Member lists hold whatever somebody once typed."""
         for url in (f"unix://{tmp_path}/etcd.sock", "not a url", rig.peer_url.replace("https:", "ftp:")):
-            assert failures(rig.probe.visit(url, deadline=SECONDS)) == {"config"}
+            assert failures(rig.probe.probe_http(url, deadline=SECONDS)) == {"config"}
             assert rig.probe.certificate(url, role=CertificateRole.PEER, deadline=SECONDS).failure_code == "config"
 
     def test_certificate_that_is_not_accepted_is_told_all_the_same(self, rig: Rig, tmp_path: Path) -> None:
         """So that an expired certificate can be told from a foreign one."""
-        visit = rig.distrusting(tmp_path / "stranger").visit(rig.cluster.endpoints[0], deadline=SECONDS)
+        visit = rig.distrusting(tmp_path / "stranger").probe_http(rig.cluster.endpoints[0], deadline=SECONDS)
 
         assert (failures(visit), visit.certificate.is_known) == ({"etcd.tls"}, True)
 
@@ -111,7 +111,7 @@ class MemberProbeContract:
         rig.stop(1)
         rig.stop(2)
 
-        assert failures(rig.probe.visit(second, deadline=SECONDS)) == {"etcd.unreachable"}
+        assert failures(rig.probe.probe_http(second, deadline=SECONDS)) == {"etcd.unreachable"}
         assert (
             rig.probe.certificate(second, role=CertificateRole.PEER, deadline=SECONDS).failure_code
             == "etcd.unreachable"
@@ -119,7 +119,7 @@ class MemberProbeContract:
         alone = until_seen(rig, lambda visit: visit.health.value is not None and not visit.health.value.is_healthy)
         assert (alone.metrics.is_known, alone.clock.is_known) == (True, True)
         rig.pause()
-        hanging = rig.probe.visit(first, deadline=1)
+        hanging = rig.probe.probe_http(first, deadline=1)
         rig.stop(0)
         assert failures(hanging) == {"etcd.timeout"}
 

@@ -13,9 +13,9 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.objects.resources import Resource
+from etcd_dr.domain.objects.resources import ApiResource
 from etcd_dr.errors import ApiDenied, ApiUnreachable, ResourceConflict, ResourceInvalid, ResourceMissing
-from etcd_dr.ports.kubernetes import Document, ObjectServer
+from etcd_dr.ports.kubernetes import KubernetesObject, ObjectServer
 from fakes.object_server import FakeObjectServer
 from fakes.objects import entry
 from real.peers.kube_apiserver import KubeApiserver
@@ -29,8 +29,8 @@ class Place:
     server: ObjectServer
     namespace: str
 
-    def resource(self, kind: str, group: str = "") -> Resource:
-        return self.server.resources().of_kind(group, kind)
+    def resource(self, kind: str, group: str = "") -> ApiResource:
+        return self.server.resources().for_kind(group, kind)
 
     def body(self, kind: str = "ConfigMap", **fields: Any) -> bytes:
         return entry(kind, **{"namespace": self.namespace, **fields})[1]
@@ -38,14 +38,14 @@ class Place:
     def call(self, verb: str, *words: Any, kind: str = "ConfigMap", **options: Any) -> Any:
         return getattr(self.server, verb)(self.resource(kind), self.namespace, *words, **options)
 
-    def create(self, kind: str = "ConfigMap", **fields: Any) -> Document:
+    def create(self, kind: str = "ConfigMap", **fields: Any) -> KubernetesObject:
         return self.server.create(self.resource(kind), self.namespace, self.body(kind, **fields))
 
-    def get(self) -> Document | None:
+    def get(self) -> KubernetesObject | None:
         return self.server.get(self.resource("ConfigMap"), self.namespace, "a")
 
 
-WIDGETS = Resource("example.com", "v1", "Widget", "widgets", is_namespaced=True)
+WIDGETS = ApiResource("example.com", "v1", "Widget", "widgets", is_namespaced=True)
 ONE, TWO = {"x": "1"}, {"x": "2"}
 # What is asked where the ConfigMap `a` is there, the error, and the words that a restore knows it by.
 REFUSED: dict[str, tuple[Callable[[Place], object], type[Exception], str | None]] = {

@@ -291,7 +291,7 @@ def test_unfinished_uploads_are_found_below_their_prefix_and_ended(store: Object
     store.abort_unfinished(found)
 
     assert found.key == "v1/prod/data"
-    assert found.begun_at.tzinfo is not None
+    assert found.started_at.tzinfo is not None
     assert [left.key for left in store.unfinished_uploads("")] == ["v1/test/data"]
     assert keys(store) == []
 

@@ -22,24 +22,24 @@ from etcd_dr.adapters.kubernetes.requests import (
     compose_status,
 )
 from etcd_dr.domain.operator.requests import (
-    Request,
     RequestKind,
-    RequestOrder,
     RequestPhase,
+    RequestResource,
+    RequestSpec,
     RequestStatus,
-    drill_completed,
-    failed,
-    recorded,
-    refused,
-    running,
-    snapshot_answer,
-    snapshot_completed,
+    build_snapshot_result,
+    drill_completed_status,
+    failed_status,
+    rejected_status,
+    running_status,
+    snapshot_completed_status,
+    snapshot_record_status,
 )
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
-from etcd_dr.domain.snapshots.proof import DrillCheck, DrillRecord, ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.verification import DrillCheck, DrillRecord, VerificationLevel, VerificationResult
 from etcd_dr.errors import Failure, ResourceConflict, ResourceMissing
 from etcd_dr.ports.operator import RequestApi
-from fakes.catalogue import catalogue_of, snapshot, with_proof
+from fakes.catalog import catalog_of, snapshot, with_proof
 from fakes.clock import MORNING, FakeClock
 from fakes.request_api import FakeRequestApi
 from fakes.shorthand import changed
@@ -57,8 +57,8 @@ class Place:
     api: RequestApi
     by_hand: RequestApi
 
-    def create(self, name: str = "now", kind: RequestKind = NOW, **options: Any) -> Request:
-        return self.by_hand.create(RequestOrder(kind, "prod", name, **options))
+    def create(self, name: str = "now", kind: RequestKind = NOW, **options: Any) -> RequestResource:
+        return self.by_hand.create(RequestSpec(kind, "prod", name, **options))
 
 
 @pytest.fixture(scope="module", params=["fake", pytest.param("kubernetes", marks=pytest.mark.slow)])
@@ -81,11 +81,13 @@ def place(shared_place: Place) -> Place:
     return shared_place
 
 
-def drill_answer(request: Request) -> RequestStatus:
-    proof = with_proof(SNAPSHOT, ProofLevel.RESTORABLE, ProofResult.FAILED, detail="hash differs").proofs[-1]
+def drill_answer(request: RequestResource) -> RequestStatus:
+    proof = with_proof(
+        SNAPSHOT, VerificationLevel.RESTORABLE, VerificationResult.FAILED, detail="hash differs"
+    ).verifications[-1]
     checks = (DrillCheck("hash", "1 is not 2", passed=False), DrillCheck("keys", "same", passed=True))
     record = DrillRecord(phases={}, rto_seconds=12.5, objective_seconds=20.0)
-    return drill_completed(request, SNAPSHOT, proof=proof, record=record, checks=checks, at=MORNING)
+    return drill_completed_status(request, SNAPSHOT, verification=proof, record=record, checks=checks, at=MORNING)
 
 
 def test_request_is_seen_as_it_was_left_and_takes_a_long_word_beside_it(place: Place) -> None:
@@ -107,18 +109,18 @@ def test_name_is_found_for_a_request_without_one_and_none_is_given_twice(place: 
 
 def test_of_two_claims_one_stands_and_each_status_is_read_back_and_takes_the_earlier_away(place: Place) -> None:
     left = place.create()
-    claimed = place.api.update_status(left, running(claimed_by="first", at=MORNING))
+    claimed = place.api.update_status(left, running_status(claimed_by="first", at=MORNING))
     with pytest.raises(ResourceConflict):
-        place.api.update_status(left, running(claimed_by="second", at=MORNING))
+        place.api.update_status(left, running_status(claimed_by="second", at=MORNING))
     assert place.api.get(left) == claimed
 
-    done = place.api.update_status(claimed, snapshot_completed(claimed, SNAPSHOT, store="main", at=MORNING))
-    after = place.api.update_status(done, failed(done, FAILURE, at=MORNING))
+    done = place.api.update_status(claimed, snapshot_completed_status(claimed, SNAPSHOT, store="main", at=MORNING))
+    after = place.api.update_status(done, failed_status(done, FAILURE, at=MORNING))
 
     assert (claimed.phase, claimed.claimed_by, claimed.started_at) == (RequestPhase.RUNNING, "first", MORNING)
     assert (done.phase, done.claimed_by, done.finished_at) == (RequestPhase.COMPLETED, "first", MORNING)
-    assert done.answer == snapshot_answer(SNAPSHOT, store="main")
-    assert (after.phase, after.answer, after.failure) == (RequestPhase.FAILED, None, FAILURE)
+    assert done.result == build_snapshot_result(SNAPSHOT, store="main")
+    assert (after.phase, after.result, after.failure) == (RequestPhase.FAILED, None, FAILURE)
 
 
 def test_answer_of_a_drill_is_read_back_as_it_was_written(place: Place) -> None:
@@ -126,13 +128,13 @@ def test_answer_of_a_drill_is_read_back_as_it_was_written(place: Place) -> None:
 
     done = place.api.update_status(left, status := drill_answer(left))
 
-    assert (left.selector, done.answer, done.phase) == ("latest-verified", status.answer, RequestPhase.COMPLETED)
+    assert (left.selector, done.result, done.phase) == ("latest-verified", status.result, RequestPhase.COMPLETED)
 
 
 def test_only_the_object_that_was_seen_is_removed(place: Place) -> None:
     """One that was deleted and left anew under the same name stays."""
     place.api.delete(left := place.create())
-    again, claim = place.create(), running(claimed_by="here", at=MORNING)
+    again, claim = place.create(), running_status(claimed_by="here", at=MORNING)
 
     with pytest.raises(ResourceConflict):
         place.api.delete(left)
@@ -147,25 +149,25 @@ def test_record_keeps_its_caution_until_it_is_cleared(place: Place) -> None:
     safety = changed(SNAPSHOT, labels={SAFETY_LABEL: "true"})
 
     cautions = []
-    for catalogue in (catalogue_of(safety), catalogue_of(SNAPSHOT)):
-        place.api.put_record("prod", str(SNAPSHOT.id), recorded(SNAPSHOT, store="main", catalogue=catalogue))
+    for catalog in (catalog_of(safety), catalog_of(SNAPSHOT)):
+        place.api.put_record("prod", str(SNAPSHOT.id), snapshot_record_status(SNAPSHOT, store="main", catalog=catalog))
         [record] = place.api.list(RequestKind.SNAPSHOT).requests
-        cautions.append(record.answer.caution)
+        cautions.append(record.result.caution)
 
     assert cautions == ["before-recovery", "none"]
 
 
 def test_a_record_is_made_corrected_and_otherwise_left_alone(place: Place) -> None:
     """The same record put twice is one record; what changed in the store is shown."""
-    damaged = SNAPSHOT.with_records(proofs=snapshot("2026-08-20 03:00", state="damaged").proofs)
+    damaged = SNAPSHOT.with_records(verifications=snapshot("2026-08-20 03:00", state="damaged").verifications)
 
     uids = set()
     for shown in (SNAPSHOT, SNAPSHOT, damaged):
-        answer = snapshot_answer(shown, store="main")
-        place.api.put_record("prod", answer.snapshot_id, recorded(shown, store="main"))
+        answer = build_snapshot_result(shown, store="main")
+        place.api.put_record("prod", answer.snapshot_id, snapshot_record_status(shown, store="main"))
         [record] = place.api.list(RequestKind.SNAPSHOT).requests
         uids.add(record.uid)
-        assert record.answer == answer
+        assert record.result == answer
 
     assert record.is_record
     assert record.phase is RequestPhase.COMPLETED
@@ -177,7 +179,9 @@ def test_what_happens_is_told_in_order_from_a_version_on(place: Place) -> None:
     """Nothing between a listing and its following is lost, and versions go on from there."""
     place.create("before")
     since = place.api.list(NOW).version
-    written = place.api.update_status(place.create(), refused(reason="UnknownCluster", message="no", at=MORNING))
+    written = place.api.update_status(
+        place.create(), rejected_status(reason="UnknownCluster", message="no", at=MORNING)
+    )
     place.create("other-kind", DRILL)
     place.api.delete(written)
 
@@ -215,21 +219,23 @@ def test_definition_bounds_what_people_write_and_drops_nothing_that_we_write(kin
     definition = yaml.safe_load(file.read_text())["spec"]
     [version] = definition["versions"]
     spec, status = (version["schema"]["openAPIV3Schema"]["properties"][name] for name in ("spec", "status"))
-    seen = Request(kind, "prod", "now", uid="u", version="1", created_at=MORNING, claimed_by="here", started_at=MORNING)
+    seen = RequestResource(
+        kind, "prod", "now", uid="u", version="1", created_at=MORNING, claimed_by="here", started_at=MORNING
+    )
     wish = {"selector": "fresh"} if kind is DRILL else {"note": "why", "wants_pin": True}
 
     assert (f"{definition['group']}/v1alpha1", spec["required"]) == (GROUP_VERSION, ["cluster"])
     assert [rule["rule"] for rule in spec["x-kubernetes-validations"]] == ["self == oldSelf"]
     assert all("maxLength" in field for field in spec["properties"].values() if field["type"] == "string")
-    assert list(unknown(compose_request(RequestOrder(kind, "prod", **wish))["spec"], spec, at="spec")) == []
+    assert list(unknown(compose_request(RequestSpec(kind, "prod", **wish))["spec"], spec, at="spec")) == []
     for each in (
         RequestStatus(RequestPhase.PENDING),
-        running(claimed_by="here", at=MORNING),
-        refused(reason="UnknownCluster", message="no", at=MORNING),
-        failed(seen, FAILURE, at=MORNING),
-        drill_answer(seen) if kind is DRILL else snapshot_completed(seen, SNAPSHOT, store="main", at=MORNING),
+        running_status(claimed_by="here", at=MORNING),
+        rejected_status(reason="UnknownCluster", message="no", at=MORNING),
+        failed_status(seen, FAILURE, at=MORNING),
+        drill_answer(seen) if kind is DRILL else snapshot_completed_status(seen, SNAPSHOT, store="main", at=MORNING),
     ):
-        assert list(unknown(compose_status(kind, each, seen=(1, ()), now=MORNING), status, at="status")) == []
+        assert list(unknown(compose_status(kind, each, observed=(1, ()), now=MORNING), status, at="status")) == []
     for _, part, name in (column["jsonPath"].split(".", 2) for column in version["additionalPrinterColumns"]):
         fields = {"spec": spec, "status": status}.get(part)
         assert part == "metadata" or reduce(lambda field, step: field["properties"][step], name.split("."), fields)

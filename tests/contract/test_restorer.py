@@ -16,11 +16,11 @@ from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from etcd_dr.adapters.restorer import EtcdutlRestorer
-from etcd_dr.domain.database import DATABASE
+from etcd_dr.domain.database import MEMBER_DATABASE_PATH
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.errors import Cancelled, FileUnreadable, LocalStorageFull, SnapshotDamaged, ToolMissing, UsageError
-from etcd_dr.ports.programs import RestoreOrder, Restorer
+from etcd_dr.ports.programs import MemberRestoreRequest, Restorer
 from fakes.restorer import DAMAGED, FakeRestorer
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import ClusterSettings, EtcdBinaries, LocalCluster
@@ -39,11 +39,11 @@ class Bench:
         self.damaged.write_bytes(damaged)
         self.cancellation = CancellationSwitch()
 
-    def order(self, **changes: Any) -> RestoreOrder:
-        plain = RestoreOrder(self.whole, self.directory / "m1.etcd", "m1", (PEER,), {"m1": (PEER,)}, "drill-1")
+    def order(self, **changes: Any) -> MemberRestoreRequest:
+        plain = MemberRestoreRequest(self.whole, self.directory / "m1.etcd", "m1", (PEER,), {"m1": (PEER,)}, "drill-1")
         return replace(plain, **changes)
 
-    def restore(self, order: RestoreOrder) -> None:
+    def restore(self, order: MemberRestoreRequest) -> None:
         self.restorer.restore(order, server=self.server, cancellation=self.cancellation)
 
     def wrap_tool(self, binaries: EtcdBinaries, first: str) -> None:
@@ -83,7 +83,11 @@ def whole_directory_appears_and_the_source_is_left_alone(bench: Bench) -> None:
 
     bench.restore(bench.order())
 
-    assert (bench.left, stat.S_IMODE(made.stat().st_mode), (made / DATABASE).is_file()) == (["m1.etcd"], 0o700, True)
+    assert (bench.left, stat.S_IMODE(made.stat().st_mode), (made / MEMBER_DATABASE_PATH).is_file()) == (
+        ["m1.etcd"],
+        0o700,
+        True,
+    )
     after = bench.whole.stat()
     assert bench.whole.read_bytes() == bytes_before
     assert (after.st_mtime_ns, after.st_ino, after.st_mode) == (before.st_mtime_ns, before.st_ino, before.st_mode)
@@ -117,11 +121,11 @@ def data_is_never_overwritten(bench: Bench) -> None:
 def another_members_database_is_copied(bench: Bench) -> None:
     (bench.directory / "m1.etcd").mkdir()  # an empty directory is no data
     bench.restore(bench.order())
-    first = bench.directory / "m1.etcd" / DATABASE
+    first = bench.directory / "m1.etcd" / MEMBER_DATABASE_PATH
 
     bench.restore(bench.order(data_dir=bench.directory / "m2.etcd", database=first))
 
-    second = bench.directory / "m2.etcd" / DATABASE
+    second = bench.directory / "m2.etcd" / MEMBER_DATABASE_PATH
     assert bench.left == ["m1.etcd", "m2.etcd"]
     assert second.read_bytes() == first.read_bytes()
     assert not second.samefile(first)
@@ -185,7 +189,7 @@ def test_restored_database_lists_the_new_members_alone(etcd_bench: Bench) -> Non
 
     etcd_bench.restore(etcd_bench.order(initial_cluster=cluster))
 
-    status = boltdb.examine(etcd_bench.directory / "m1.etcd" / DATABASE).status
+    status = boltdb.examine(etcd_bench.directory / "m1.etcd" / MEMBER_DATABASE_PATH).status
     assert status is not None
     _, ids = expected_ids(cluster, "drill-1")
     assert {(member.name, member.id, member.peer_urls) for member in status.members} == {
@@ -223,11 +227,11 @@ def test_revision_is_raised_where_the_tool_can(etcd_bench: Bench) -> None:
 def test_database_is_one_file_where_nothing_will_write(etcd_bench: Bench) -> None:
     """What is streamed to its node needs no copy of its own here."""
     etcd_bench.restore(etcd_bench.order())
-    first = etcd_bench.directory / "m1.etcd" / DATABASE
+    first = etcd_bench.directory / "m1.etcd" / MEMBER_DATABASE_PATH
 
     etcd_bench.restore(etcd_bench.order(data_dir=etcd_bench.directory / "m2.etcd", database=first, may_link=True))
 
-    assert (etcd_bench.directory / "m2.etcd" / DATABASE).samefile(first)
+    assert (etcd_bench.directory / "m2.etcd" / MEMBER_DATABASE_PATH).samefile(first)
 
 
 @pytest.mark.parametrize(
@@ -237,7 +241,7 @@ def test_database_is_one_file_where_nothing_will_write(etcd_bench: Bench) -> Non
 )
 def test_early_copy_becomes_the_database_whatever_it_holds(etcd_bench: Bench, early: Callable[[bytes], bytes]) -> None:
     etcd_bench.restore(etcd_bench.order())
-    first, second = etcd_bench.directory / "m1.etcd" / DATABASE, etcd_bench.directory / "m2.etcd"
+    first, second = etcd_bench.directory / "m1.etcd" / MEMBER_DATABASE_PATH, etcd_bench.directory / "m2.etcd"
     _, taken, spare = copies = [etcd_bench.whole.with_name(name) for name in ("missing", "taken", "spare")]
     taken.write_bytes(early(first.read_bytes()))
     spare.touch()
@@ -245,7 +249,10 @@ def test_early_copy_becomes_the_database_whatever_it_holds(etcd_bench: Bench, ea
 
     etcd_bench.restore(etcd_bench.order(data_dir=second, database=first, early_copies=copies))
 
-    assert ((second / DATABASE).read_bytes(), (second / DATABASE).stat().st_ino) == (first.read_bytes(), inode)
+    assert ((second / MEMBER_DATABASE_PATH).read_bytes(), (second / MEMBER_DATABASE_PATH).stat().st_ino) == (
+        first.read_bytes(),
+        inode,
+    )
     assert (taken.exists(), spare.exists()) == (False, True)
 
 
@@ -270,7 +277,7 @@ def test_tool_that_refuses_an_empty_snapshot_restores_the_whole_one(
     etcd_bench.restore(etcd_bench.order(database=tmp_path / "is-not-looked-at", early_copies=[early]))
 
     assert etcd_bench.left == ["m1.etcd"]
-    assert (etcd_bench.directory / "m1.etcd" / DATABASE).is_file()
+    assert (etcd_bench.directory / "m1.etcd" / MEMBER_DATABASE_PATH).is_file()
 
 
 def test_neither_remains_nor_the_environment_disturb_the_tool(

@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.signatures import SshSignatures
-from etcd_dr.adapters.sshsig import armored, from_armor
+from etcd_dr.adapters.sshsig import from_armor, to_armor
 from etcd_dr.config.model import TrustSection
-from etcd_dr.domain.signatures import NAMESPACE, SignedRecord, Signer, Standing
+from etcd_dr.domain.signatures import SIGNATURE_NAMESPACE_PREFIX, SignatureStatus, SignedRecord, Signer
 from etcd_dr.errors import ToolFailed
 from fakes.events import RecordingEvents
 
@@ -71,23 +71,25 @@ def test_signature_is_taken_by_both_sides_and_holds_for_its_place_alone(
     monkeypatch.setenv("SSH_SK_PROVIDER", "")
     key = make(tmp_path) if callable(make) else made(tmp_path / "key", make)
     public = key.with_name("key.pub").read_text()
-    (tmp_path / "allowed_signers").write_text(f'operator@prod namespaces="{NAMESPACE}*" {Signer.parse(public).key}\n')
+    (tmp_path / "allowed_signers").write_text(
+        f'operator@prod namespaces="{SIGNATURE_NAMESPACE_PREFIX}*" {Signer.parse(public).key}\n'
+    )
     trust = TrustSection(signers_files=(tmp_path / "allowed_signers",), signing_key=key)
     signatures = SshSignatures(trust, RecordingEvents())
 
     def stock_takes(record: SignedRecord, place: str) -> bool:
-        (tmp_path / "sig").write_text(armored(record.signature))
-        words = ("-I", "operator@prod", "-n", NAMESPACE + place, "-s", tmp_path / "sig")
+        (tmp_path / "sig").write_text(to_armor(record.signature))
+        words = ("-I", "operator@prod", "-n", SIGNATURE_NAMESPACE_PREFIX + place, "-s", tmp_path / "sig")
         done = run("ssh-keygen", "-Y", "verify", "-f", tmp_path / "allowed_signers", *words, said=record.body)
         return done.returncode == 0
 
-    ours = SignedRecord.of(signatures.sign(RECORD, place=PLACE))
-    stock = run("ssh-keygen", "-Y", "sign", "-n", NAMESPACE + PLACE, "-f", key, said=RECORD)
+    ours = SignedRecord.of(signatures.sign(RECORD, record_path=PLACE))
+    stock = run("ssh-keygen", "-Y", "sign", "-n", SIGNATURE_NAMESPACE_PREFIX + PLACE, "-f", key, said=RECORD)
     theirs = SignedRecord(RECORD, from_armor(stock.stdout))
 
     for record in (ours, theirs):
-        told = signatures.judge(record, place=PLACE)
-        assert (told.standing, told.signer) == (Standing.SIGNED, "operator@prod")
+        told = signatures.verify(record, record_path=PLACE)
+        assert (told.status, told.signer) == (SignatureStatus.SIGNED, "operator@prod")
         assert stock_takes(record, PLACE)
         damaged = record.signature[:-9] + bytes([record.signature[-9] ^ 1]) + record.signature[-8:]
         for changed, place in (
@@ -95,7 +97,7 @@ def test_signature_is_taken_by_both_sides_and_holds_for_its_place_alone(
             (SignedRecord(record.body, damaged), PLACE),
             (record, PLACE.replace("prod", "test")),
         ):
-            assert signatures.judge(changed, place=place).standing is Standing.BROKEN
+            assert signatures.verify(changed, record_path=place).status is SignatureStatus.BROKEN
             assert not stock_takes(changed, place)
 
 
@@ -107,12 +109,12 @@ def test_agent_signs_with_a_key_whose_public_half_is_all_that_is_named(
     public = (tmp_path / "key.pub").rename(tmp_path / "operator.pub")
     signatures = SshSignatures(TrustSection(signers=(public.read_text(),), signing_key=public), RecordingEvents())
     with pytest.raises(ToolFailed, match="ssh-agent does not have the matching private key"):
-        signatures.sign(RECORD, place=PLACE)
+        signatures.sign(RECORD, record_path=PLACE)
 
     agent(key)
-    signed = SignedRecord.of(signatures.sign(RECORD, place=PLACE))
+    signed = SignedRecord.of(signatures.sign(RECORD, record_path=PLACE))
 
-    assert signatures.judge(signed, place=PLACE).standing is Standing.SIGNED
+    assert signatures.verify(signed, record_path=PLACE).status is SignatureStatus.SIGNED
 
 
 def speak_as_before_9_1(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -140,8 +142,8 @@ def test_passphrase_is_asked_for_once(tmp_path: Path, monkeypatch: pytest.Monkey
     trust = TrustSection(signers=((tmp_path / "key.pub").read_text(),), signing_key=key)
     signatures = SshSignatures(trust, RecordingEvents())
 
-    signed = [SignedRecord.of(signatures.sign(RECORD, place=PLACE)) for _ in range(3)]
+    signed = [SignedRecord.of(signatures.sign(RECORD, record_path=PLACE)) for _ in range(3)]
 
-    assert {signatures.judge(each, place=PLACE).standing for each in signed} == {Standing.SIGNED}
+    assert {signatures.verify(each, record_path=PLACE).status for each in signed} == {SignatureStatus.SIGNED}
     assert (tmp_path / "asked").read_text() == "asked\n"
     assert key.read_bytes() == before  # what was opened stays in memory

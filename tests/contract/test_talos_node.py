@@ -30,7 +30,7 @@ from etcd_dr.domain.nodes.talos import (
     etcd_quota_bytes,
 )
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable
-from etcd_dr.ports.control_plane import TalosActor
+from etcd_dr.ports.control_plane import TalosAdmin
 from fakes.talos import FakeFleet
 from real.peers.talos import TalosDouble
 from real.peers.talos.double import ELECTION
@@ -39,14 +39,14 @@ from rows import rows
 
 T = TypeVar("T")
 SECONDS = 30.0
-Call = Callable[[TalosActor], object]
+Call = Callable[[TalosAdmin], object]
 UNKNOWN = ResourceKind("config", "Nothings.config.talos.dev")
 
 
 class Rig(Protocol):
     """`open` returns a connection to the first node with these roles; the rig closes it."""
 
-    def open(self, *roles: str) -> TalosActor: ...
+    def open(self, *roles: str) -> TalosAdmin: ...
 
     def unsync_clock(self) -> None: ...
 
@@ -58,7 +58,7 @@ class FakeRig:
         self._node = FakeFleet.healthy(nodes).open("10.0.0.1")
         self._node.mode = mode
 
-    def open(self, *roles: str) -> TalosActor:
+    def open(self, *roles: str) -> TalosAdmin:
         self._node.roles = roles or (ADMIN,)
         return self._node
 
@@ -74,7 +74,7 @@ class RealRig:
         self._double = double
         self._stack = stack
 
-    def open(self, *roles: str) -> TalosActor:
+    def open(self, *roles: str) -> TalosAdmin:
         kept = roles or (ADMIN,)
         config = self._double.talosconfig("-".join(kept).replace(":", "_"), roles=kept, nodes=self._double.addresses)
         nodes = TalosNodes(TalosSection(config_file=config), clock=SystemClock())
@@ -117,24 +117,24 @@ def _once(ask: Callable[[], T | None]) -> T:
     raise AssertionError("it never came about")
 
 
-def _etcd_once(node: TalosActor, is_so: Callable[[ServiceReport], object]) -> ServiceReport:
+def _etcd_once(node: TalosAdmin, is_so: Callable[[ServiceReport], object]) -> ServiceReport:
     return _once(lambda: next((s for s in node.services(deadline=SECONDS) if s.id == "etcd" and is_so(s)), None))
 
 
-def _snapshot(node: TalosActor) -> bytes:
+def _snapshot(node: TalosAdmin) -> bytes:
     with node.snapshot(stall_deadline=SECONDS, total_deadline=SECONDS) as stream:
         return b"".join(chunk.blob for chunk in stream)
 
 
-def _boot_id(node: TalosActor) -> bytes:
+def _boot_id(node: TalosAdmin) -> bytes:
     return node.read_file(BOOT_ID_FILE, limit_bytes=100, deadline=SECONDS)
 
 
-def _bootstrap(node: TalosActor) -> None:
+def _bootstrap(node: TalosAdmin) -> None:
     node.bootstrap(recover=True, deadline=SECONDS)
 
 
-def _refusal(node: TalosActor, call: Call) -> str:
+def _refusal(node: TalosAdmin, call: Call) -> str:
     """Return the reason that programs read, and the node's words."""
     with pytest.raises(EtcdError) as raised:
         _as_soon_as_led(lambda: call(node))
@@ -185,7 +185,7 @@ class TalosNodeContract:
         assert (spec.spec["name"], etcd_quota_bytes(spec.spec)) == ("talos-1", 2 << 30)
         assert any(mount.mounted_on == "/var" for mount in node.mounts(deadline=SECONDS))
         assert [entry.name for entry in node.list_directory(DATA_DIRECTORY, deadline=SECONDS) or ()] == ["member"]
-        assert node.clock_reading(deadline=SECONDS).certain_seconds < 0.01
+        assert node.clock_reading(deadline=SECONDS).min_skew_seconds < 0.01
         assert node.kubeconfig(deadline=SECONDS).startswith(b"apiVersion: v1\nkind: Config")
 
     def test_status_is_of_a_member_that_is_listed(self, rig: Rig) -> None:
@@ -311,8 +311,10 @@ class HardshipContract:
         _bootstrap(node)
         with_wrong_digest = _etcd_once(node, lambda etcd: etcd.state == "Failed")
 
-        assert "error verifying snapshot: stat /var/lib/etcd.snapshot: no such file" in without_upload.text
-        assert "error recovering from the snapshot: expected sha256 [" in with_wrong_digest.text
+        assert (
+            "error verifying snapshot: stat /var/lib/etcd.snapshot: no such file" in without_upload.latest_event_message
+        )
+        assert "error recovering from the snapshot: expected sha256 [" in with_wrong_digest.latest_event_message
         assert _refusal(node, _bootstrap).startswith("already-exists")
 
     def test_reboot_keeps_the_data_and_a_node_that_is_off_is_unreachable(self, own_rig: Callable[..., Rig]) -> None:
@@ -356,7 +358,7 @@ class HardshipContract:
         assert _as_soon_as_led(others) == [kept]
 
     @staticmethod
-    def wipe(node: TalosActor) -> None:
+    def wipe(node: TalosAdmin) -> None:
         before = _boot_id(node)
         assert node.reset(["EPHEMERAL"], deadline=SECONDS)
         _etcd_once(node, lambda etcd: etcd.state == "Preparing")

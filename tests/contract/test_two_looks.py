@@ -19,14 +19,14 @@ from typing import Any
 import pytest
 
 from etcd_dr.adapters.platforms.scripts import READ_PART
-from etcd_dr.adapters.programs import Completed
+from etcd_dr.adapters.programs import ProgramResult
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.members.observation import Answer
+from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.recovery.assessing import assess
-from etcd_dr.domain.recovery.assessment import Gathered, MemberAssessment, NodeLook
+from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, NodeInspection
+from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.errors import NodeDenied, NodeUnreachable
 from fakes.bolt_file import BoltFile
 from fakes.clock import MORNING
@@ -118,7 +118,7 @@ STOPPED = {
 
 def facts(seen: NodeReport) -> tuple[object, ...]:
     """Return what is the same to whoever asks. Not when the data was begun: some rows copy it anew for each look."""
-    data = seen.data and dataclasses.replace(seen.data, begun_at=None)
+    data = seen.data and dataclasses.replace(seen.data, created_at=None)
     return seen.is_running, seen.etcd, seen.etcd_version, data, seen.missing_disk, seen.addresses, seen.log_tail
 
 
@@ -131,8 +131,10 @@ def findings(seen: NodeReport) -> dict[str, str]:
 
 def judged(state: NodeReport) -> MemberAssessment:
     """Return what a recovery makes of the member."""
-    look = NodeLook("cp1", "here", Answer(state))
-    [member] = assess(Gathered("prod", "static-pod", MORNING, silent(healthy(1), "m1"), looks=(look,))).members
+    look = NodeInspection("cp1", "here", ProbeResult(state))
+    [member] = assess(
+        AssessmentInput("prod", "static-pod", MORNING, silent(healthy(1), "m1"), inspections=(look,))
+    ).members
     return member
 
 
@@ -148,7 +150,7 @@ def test_stopped_member_is_the_same_to_both(name: str, tmp_path: Path) -> None:
     (tmp_path / "fstab").write_text(f"/dev/sdb1 {tmp_path / 'etcd'} ext4 defaults 0 2\n")
     node = bend(Node(tmp_path, mounts.replace("DATA", str(tmp_path / "etcd"))), orders)
 
-    seen, state = node.examine(deadline=SECONDS), node.node().look(deadline=SECONDS)
+    seen, state = node.examine(deadline=SECONDS), node.node().inspect(deadline=SECONDS)
 
     assert facts(seen) == facts(state)
     told, member = findings(seen), judged(state)
@@ -188,13 +190,16 @@ def test_running_member_is_the_same_to_both(lost: str, code: str, cause: Cause, 
             node.remove(lost)
         seen = node.examine(deadline=SECONDS)
         is_made_anew = bool(lost) and (node.data / lost).exists()
-        state = node.node().look(deadline=SECONDS)
+        state = node.node().inspect(deadline=SECONDS)
 
     assert not is_made_anew
     assert seen.is_running is state.is_running is True
     assert seen.data is not None
     assert state.data is not None
-    assert (seen.data.is_held_open, seen.data.held_bytes) == (state.data.is_held_open, state.data.held_bytes)
+    assert (seen.data.has_deleted_open_files, seen.data.deleted_database_bytes) == (
+        state.data.has_deleted_open_files,
+        state.data.deleted_database_bytes,
+    )
     assert seen.data.damage == state.data.damage
     told, member = findings(seen), judged(state)
     assert [found for found in told if found.startswith("data.")] == ([code] if code else [])
@@ -207,7 +212,7 @@ def test_running_member_that_waits_at_another_address_is_found_by_both(tmp_path:
     node = Node(tmp_path)
     bend(node, MOVES)
     with running(node):
-        seen, state = node.examine(deadline=SECONDS), node.node().look(deadline=SECONDS)
+        seen, state = node.examine(deadline=SECONDS), node.node().inspect(deadline=SECONDS)
 
     assert facts(seen) == facts(state)
     assert "etcd.readdressed" in findings(seen)
@@ -219,7 +224,7 @@ def reading(*reads: str) -> type[ShellWithLogin]:
     coming = itertools.chain(reads, itertools.repeat(reads[-1]))
 
     class Line(ShellWithLogin):
-        def run(self, script: str, *arguments: str, **options: Any) -> Completed:
+        def run(self, script: str, *arguments: str, **options: Any) -> ProgramResult:
             read = next(coming) if script == READ_PART else "sound"
             if read == "late":
                 raise NodeUnreachable("no answer in time", subject=self.node)
@@ -237,7 +242,7 @@ def test_slow_line_costs_the_doctor_the_pages_alone(tmp_path: Path) -> None:
     seen = node.examine(deadline=SECONDS)
 
     assert seen.data is not None
-    assert (seen.failure, seen.data.is_whole, seen.data.damage, seen.data.peek) == (None, True, "", None)
+    assert (seen.failure, seen.data.is_complete, seen.data.damage, seen.data.peek) == (None, True, "", None)
 
 
 @pytest.mark.parametrize("second", ["sound", "late"])
@@ -248,7 +253,7 @@ def test_database_that_is_written_to_is_looked_at_again_at_no_cost_to_what_is_kn
     node = Node(tmp_path)
     node.shell = reading("torn", second)
 
-    data = node.node().look(deadline=SECONDS).data
+    data = node.node().inspect(deadline=SECONDS).data
 
     assert data is not None
     assert (data.has_wal, data.peek is not None) == (True, second == "sound")
@@ -259,7 +264,7 @@ def test_manifest_that_is_broken_is_said_and_is_no_error(tmp_path: Path) -> None
     node.put_manifest("kube-apiserver.yaml", ["kube-apiserver"], pod="kube-apiserver")
     (node.manifests / "etcd.yaml").write_text("kind: Pod\nspec: [\n")
 
-    sight = node.node().look(deadline=SECONDS)
+    sight = node.node().inspect(deadline=SECONDS)
 
     assert (sight.etcd, sight.data, list(sight.writers)) == (None, None, ["kube-apiserver"])
     assert "etcd.yaml" in sight.problem
@@ -273,7 +278,7 @@ def test_data_that_may_not_be_looked_at_is_missed_by_neither(tmp_path: Path) -> 
     seen = node.examine(deadline=SECONDS)
 
     with pytest.raises(NodeDenied):
-        node.node().look(deadline=SECONDS)
+        node.node().inspect(deadline=SECONDS)
     assert seen.data is None
     assert "host.denied" in findings(seen)
     assert not any(code.startswith("data.") for code in findings(seen))
@@ -300,15 +305,15 @@ def test_unit_is_the_same_to_both(script: str, tmp_path: Path) -> None:
     came = "2026-08-20T05:00:00+0200"
     node.answers("journalctl", f"echo '{came} m1 etcd[7]: rejected connection'; echo '{came} m1 etcd[7]: {FATAL}'")
 
-    seen, state = node.unit_node().examine(deadline=SECONDS), node.unit_node().look(deadline=SECONDS)
+    seen, state = node.unit_node().examine(deadline=SECONDS), node.unit_node().inspect(deadline=SECONDS)
 
     assert facts(seen) == facts(state)
     assert seen.log_tail == (f"{came} {FATAL}",)
     assert state.clock is not None
     assert seen.etcd is not None
     assert seen.data is not None
-    assert (seen.data.is_whole, seen.data.damage) == (True, "")
+    assert (seen.data.is_complete, seen.data.damage) == (True, "")
     hides = "docker" in script
     assert seen.etcd_version == (None if hides else "3.5.30")  # to ask that script would start etcd
     assert seen.etcd.forces_new_cluster == "/etc/systemd/system/etcd.service, line 2"
-    assert bool(seen.etcd.hidden) is hides
+    assert bool(seen.etcd.uncertainty) is hides

@@ -18,7 +18,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from itertools import groupby
 
-from etcd_dr.domain.protobuf import message_of, signed
+from etcd_dr.domain.protobuf import parse_protobuf, to_int64
 from etcd_dr.errors import Cancelled, MemberTimeout, RevisionUnavailable
 from etcd_dr.ports.etcd import ClusterPosition, ReceivedChanges
 from fakes.etcd import FakeCluster
@@ -33,7 +33,7 @@ class FakeChangeFeeds:
     left_out: set[int] = field(default_factory=set)
 
     @contextmanager
-    def follow(self, endpoint: str, *, since: int | None, deadline: float) -> Iterator[FakeChangeFeed]:
+    def open_feed(self, endpoint: str, *, since: int | None, deadline: float) -> Iterator[FakeChangeFeed]:
         feed = FakeChangeFeed(self, endpoint, since, deadline)
         try:
             yield feed
@@ -48,11 +48,11 @@ class FakeChangeFeed:
         self.endpoint, self._cluster, self._left_out = endpoint, feeds.cluster, feeds.left_out
         self._member = self._cluster.reach(endpoint, deadline)
         self._need_leader()
-        self.opened = self.position(deadline=deadline)
-        if since is not None and since > self.opened.revision:
+        self.initial_position = self.position(deadline=deadline)
+        if since is not None and since > self.initial_position.revision:
             raise self._unavailable("future", since)
         self._is_cancelled, self._may_lack_first = False, since is not None
-        self._next = self.opened.revision + 1 if since is None else since
+        self._next = self.initial_position.revision + 1 if since is None else since
 
     def position(self, *, deadline: float) -> ClusterPosition:
         with self._cluster.changed:
@@ -95,7 +95,7 @@ class FakeChangeFeed:
                 raise self._unavailable("missing", self._next)
             revisions.append([each.event for each in records])
             self._next, self._may_lack_first = revision + 1, False
-        leases = {signed(message_of(each.stored).integers.get(6, 0)) for each in new}
+        leases = {to_int64(parse_protobuf(each.stored).integers.get(6, 0)) for each in new}
         return ReceivedChanges(new[0].main, revisions, leases - {0})
 
     def _need_leader(self) -> None:

@@ -10,13 +10,13 @@ from __future__ import annotations
 from datetime import datetime
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
-from etcd_dr.domain.changes.recording import KnownChanges, RecordingState, RecordingTerms, known_changes
-from etcd_dr.domain.snapshots.manifest import ComparedChanges, LateTime
-from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.changes.recording import ChangeLogStatus, RecordingSettings, RecordingState, change_log_status
+from etcd_dr.domain.snapshots.manifest import ComparedChanges, LatePeriod
+from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalogue import catalogue_of, moment
+from fakes.catalog import catalog_of, moment
 
-RECORDS = RecordingTerms(is_enabled=True)
+RECORDS = RecordingSettings(is_enabled=True)
 
 
 def segment(base: Snapshot, *, until: str | datetime, since: str | datetime | None = None) -> Segment:
@@ -33,7 +33,7 @@ def compared(
     *,
     agrees: bool = True,
     stretch: Snapshot | None = None,
-    late: tuple[LateTime, ...] = (),
+    late: tuple[LatePeriod, ...] = (),
 ) -> Snapshot:
     """Return the snapshot as one that was compared with the log behind `base`. `stretch`: where that log began, unless there."""
     detail = "" if agrees else "1 record is missing in the log"
@@ -47,10 +47,10 @@ def changes_known(
     *snapshots: Snapshot,
     now: str | datetime,
     recording: RecordingState | None = None,
-    terms: RecordingTerms = RECORDS,
-) -> KnownChanges:
+    terms: RecordingSettings = RECORDS,
+) -> ChangeLogStatus:
     """Return what is known of a log that was listed just now."""
     at = moment(now)
-    known = known_changes(log, catalogue_of(*snapshots), terms, seen_at=at, now=at, recording=recording)
+    known = change_log_status(log, catalog_of(*snapshots), terms, observed_at=at, now=at, recording=recording)
     assert known is not None
     return known

@@ -14,11 +14,11 @@ from itertools import groupby
 
 from etcd_dr.domain.changes.change_log import PreviousSegment, Segment
 from etcd_dr.domain.changes.payload import PayloadWriter
-from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.ports.codec import Encoder
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.changes.store import Recorded, store_segment
+from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
 from fakes.codec import FakeEncoder
 from fakes.etcd_database import EtcdDatabase
 
@@ -41,14 +41,14 @@ class RecordedLog:
         new = [record for record in self._database.records if record.main > self.revision]
         for revision, found in groupby(new, key=lambda record: record.main):
             events = [record.event for record in found]
-            self._writer.revision(events, received_ms=int(at.timestamp() * 1000))
+            self._writer.add_revision(events, received_ms=int(at.timestamp() * 1000))
             self.revision = revision
         return self.revision
 
     def store(self, *, until: datetime) -> Segment:
         """Store what came since the last time as one segment, also where that is nothing."""
         changes, payload = self._writer.changes, self._writer.payload()
-        piece = Recorded(self._first, self.revision, self._since, until, changes, payload, "cdf818194e3a8c32")
+        piece = RecordedBatch(self._first, self.revision, self._since, until, changes, payload, "cdf818194e3a8c32")
         segment, self._last = store_segment(
             self._archive, self._stretch, piece, encoder=self._encoder, previous=self._last
         )

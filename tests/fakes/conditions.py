@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime
 
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.operator.notifications import ConditionChange, Item, Notification
+from etcd_dr.domain.operator.notifications import ConditionChange, Notification, NotificationItem
 from fakes.clock import MORNING
 
 
@@ -28,5 +28,7 @@ def message(
     """Return a message about these, or about a member that does not answer."""
     told = conditions or (condition(),)
     return Notification(
-        cluster, at, tuple(Item(change, each, since=at, runbook_url="https://example.com/page.md") for each in told)
+        cluster,
+        at,
+        tuple(NotificationItem(change, each, since=at, runbook_url="https://example.com/page.md") for each in told),
     )

@@ -24,9 +24,9 @@ from typing import TypeVar
 
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.members.observation import ClockReading
-from etcd_dr.domain.nodes.etcd import DataState, Launch
-from etcd_dr.domain.nodes.report import DiskRoom, NodeReport
-from etcd_dr.domain.recovery.plan import aside_name
+from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
+from etcd_dr.domain.nodes.report import DiskSpace, NodeReport
+from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.stored_membership import StoredMembers
 from etcd_dr.errors import EtcdDrError, FileUnreadable, NodeDenied, NodeFault, NodeUnreachable
 from etcd_dr.ports.control_plane import Write
@@ -68,9 +68,9 @@ class FakeFault:
 class FakeNode:
     """Implements ports.control_plane.Node; every field may be changed by a test. `calls` tells what was asked."""
 
-    def __init__(self, name: str, *, launch: Launch | None = None, data: FakeData | None = None) -> None:
+    def __init__(self, name: str, *, launch: LaunchConfig | None = None, data: FakeData | None = None) -> None:
         self._name = name
-        self.launch: Launch | None = launch or Launch(
+        self.launch: LaunchConfig | None = launch or LaunchConfig(
             member_name=name,
             data_dir="/var/lib/etcd",
             peer_urls=(f"https://{name}.example:2380",),
@@ -159,10 +159,10 @@ class FakeNode:
         return self._name
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         return f"fake {self._name}"
 
-    def look(self, *, deadline: float) -> NodeReport:
+    def inspect(self, *, deadline: float) -> NodeReport:
         return self._do("look", deadline, self._look)
 
     def room(self, *, deadline: float) -> int | None:
@@ -263,7 +263,7 @@ class FakeNode:
 
     def set_data_aside(self, *, recovery_id: str, deadline: float) -> str | None:
         def set_aside() -> str | None:
-            name = f"{self._directory()}.{aside_name(recovery_id)}"
+            name = f"{self._directory()}.{aside_suffix(recovery_id)}"
             if recovery_id in self.aside:
                 return name
             if self.data is None or self.data.placed_by == recovery_id:
@@ -325,7 +325,7 @@ class FakeNode:
 
     def replace_file(self, path: str, body: bytes, *, mode: int, recovery_id: str, deadline: float) -> bool:
         def replace_it() -> bool:
-            aside, own = f"{path}.{aside_name(recovery_id)}", self.files.get(path)
+            aside, own = f"{path}.{aside_suffix(recovery_id)}", self.files.get(path)
             if own == body:
                 return False
             if own is not None and self.files.setdefault(aside, own) != own:
@@ -337,7 +337,7 @@ class FakeNode:
 
     def bring_file_back(self, path: str, *, recovery_id: str, deadline: float) -> bool:
         def bring_back() -> bool:
-            aside = f"{path}.{aside_name(recovery_id)}"
+            aside = f"{path}.{aside_suffix(recovery_id)}"
             if aside not in self.files:
                 return False
             if path in self.files:
@@ -370,7 +370,7 @@ class FakeNode:
             is_running=self.is_running,
             etcd=self.launch,
             data=self._data_sight() if self.launch is not None else None,
-            disk=DiskRoom(self.free_bytes, self.free_bytes) if self.free_bytes is not None else None,
+            disk=DiskSpace(self.free_bytes, self.free_bytes) if self.free_bytes is not None else None,
             etcd_version=self.etcd_version,
             writers=dict(self.writers),
             log_tail=self.log_tail,
@@ -380,7 +380,7 @@ class FakeNode:
 
     def _data_sight(self) -> DataState:
         directory = self._directory()
-        aside = tuple(f"{directory}.{aside_name(recovery)}" for recovery in self.aside)
+        aside = tuple(f"{directory}.{aside_suffix(recovery)}" for recovery in self.aside)
         data = self.data
         if data is None:
             held = self.held_open if self.is_running else None
@@ -388,8 +388,8 @@ class FakeNode:
                 directory,
                 exists=False,
                 set_aside=aside,
-                is_held_open=held is not None,
-                held_bytes=len(held.database) if held else None,
+                has_deleted_open_files=held is not None,
+                deleted_database_bytes=len(held.database) if held else None,
                 peek=DatabasePeek(held.revision, held.revision, 1) if held and held.revision else None,
             )
         can_peek = data.revision is not None and not data.damage and not (self.is_running and self.is_written_to)
@@ -403,7 +403,7 @@ class FakeNode:
             peek=self._peeked(data) if can_peek else None,
             damage=data.damage,
             set_aside=aside,
-            is_held_open=self.is_running and self.held_open is not None and not data.has_wal,
+            has_deleted_open_files=self.is_running and self.held_open is not None and not data.has_wal,
             is_unused=data.is_unused,
         )
 

@@ -65,6 +65,6 @@ def opened(path: Path, *, wal: Path | None = None, notes: list[str] | None = Non
     """Lend what the product reads in a data directory. It may have something to say only where there are `notes`."""
     found, told = find_data_directory(path, wal=wal), [] if notes is None else notes
     scratch = MemoryScratch(limit_bytes=1 << 28)
-    with open_data_directory(found, scratch=scratch, tell=told.append, context=fake_context()) as database:
+    with open_data_directory(found, scratch=scratch, warn=told.append, context=fake_context()) as database:
         yield database.versions
     assert notes is not None or not told, told

@@ -34,7 +34,7 @@ class FakeAdminConnector(FakeEtcdConnector):
         self.late: set[str] = set()
         self.under_way: dict[str, Callable[[], object]] = {}
 
-    def administer(self, endpoint: str) -> FakeEtcdAdmin:
+    def connect_admin(self, endpoint: str) -> FakeEtcdAdmin:
         return FakeEtcdAdmin(self, endpoint)
 
 

@@ -15,7 +15,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache, lru_cache
 
-from etcd_dr.domain.cluster import Member, id_text
+from etcd_dr.domain.cluster import Member, format_etcd_id
 from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_history import EtcdHistory, Record, number_field, text_field
 
@@ -54,7 +54,7 @@ class EtcdDatabase(EtcdHistory):
     def _other_buckets(self) -> dict[bytes, dict[bytes, bytes]]:
         found = super()._other_buckets()
         found[b"meta"] |= {b"consistent_index": self.entries.to_bytes(8), b"term": (3).to_bytes(8)}
-        found[b"members"] = {id_text(m.id).encode(): _member_json(m) for m in self.members or [_OF_NO_CLUSTER]}
+        found[b"members"] = {format_etcd_id(m.id).encode(): _member_json(m) for m in self.members or [_OF_NO_CLUSTER]}
         found[b"lease"] = {lease.to_bytes(8): number_field(1, lease) + number_field(2, 15) for lease in self.leases}
         found[b"auth"] = {b"authRevision": (1).to_bytes(8)} | ({b"authEnabled": b"\x01"} if self.users else {})
         found[b"authUsers"] = {

@@ -16,7 +16,7 @@ class FakePrograms:
         self.versions = {name: list(texts) for name, texts in versions.items()}
 
     @property
-    def places(self) -> Sequence[str]:
+    def search_locations(self) -> Sequence[str]:
         return ("/opt/etcd", "PATH")
 
     def find(self, name: ProgramName) -> tuple[EtcdProgram, ...]:

@@ -16,27 +16,27 @@ from datetime import timedelta
 from typing import Any
 
 from etcd_dr.domain.changes.change_log import ChangeLog
-from etcd_dr.domain.changes.recording import Gap, RecordingState
-from etcd_dr.domain.cluster import Alarm, id_text
+from etcd_dr.domain.changes.recording import RecordingGap, RecordingState
+from etcd_dr.domain.cluster import Alarm, format_etcd_id
+from etcd_dr.domain.external_backups.ledger import BadFile, ExternalBackupCluster, ExternalBackupLedger, ServerToken
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members import observation as seen
-from etcd_dr.domain.members.observation import Answer, CertificateRole, Histogram, Observation
-from etcd_dr.domain.readiness.objectives import Objectives, Outlook
+from etcd_dr.domain.members.observation import CertificateRole, Histogram, Observation, ProbeResult
+from etcd_dr.domain.readiness.objectives import Objectives, ScheduleForecast
 from etcd_dr.domain.retention.lifecycle import LifecycleProblem
-from etcd_dr.domain.signatures import Standing, Vouching
-from etcd_dr.domain.snapshots import catalogue as stored
+from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
+from etcd_dr.domain.snapshots import catalog as stored
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
-from etcd_dr.domain.snapshots.manifest import KeyFileTrial, MisrecordedEntry, StageFacts, WatchedFile
-from etcd_dr.domain.snapshots.pin import KeyFall
-from etcd_dr.domain.snapshots.proof import HashKvWitness, ProofLevel, ProofResult
-from etcd_dr.domain.snapshots.tripwire import Trip
+from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation, KeyFileTrial, MisrecordedEntry, StageFacts
+from etcd_dr.domain.snapshots.mass_deletion import MassDeletion
+from etcd_dr.domain.snapshots.pin import KeyCountDrop
+from etcd_dr.domain.snapshots.verification import HashKvWitness, VerificationLevel, VerificationResult
 from etcd_dr.domain.thresholds import Thresholds
-from etcd_dr.domain.watched.files import BadFile, ServerToken, WatchedCluster, WatchLedger
 from etcd_dr.errors import Failure
 from fakes import observations as made
-from fakes.catalogue import catalogue_of, signed, snapshot, with_proof
+from fakes.catalog import catalog_of, signed, snapshot, with_proof
 from fakes.change_log import changes_known, compared, segment
 from fakes.clock import MORNING
 from fakes.health_report import health_report
@@ -45,7 +45,7 @@ from fakes.observations import CLUSTER_ID, endpoint_of, member_id
 from rows import bend
 
 MINUTE, HOUR, DAY = timedelta(minutes=1), timedelta(hours=1), timedelta(days=1)
-OURS = id_text(CLUSTER_ID)
+OURS = format_etcd_id(CLUSTER_ID)
 ODD = snapshot(MORNING - HOUR, revision=900, cluster_id=OURS)
 """Nobody vouches for it, or it vanished."""
 
@@ -110,7 +110,7 @@ class Members:
 
     def hide_metrics(self, code: str = "") -> None:
         """They fail with this code; without one they are not asked for."""
-        unread: Answer[Any] = Answer.failed(Failure(code, "no answer")) if code else Answer()
+        unread: ProbeResult[Any] = ProbeResult.failed(Failure(code, "no answer")) if code else ProbeResult()
         endpoints = tuple(replace(each, http=replace(each.http, metrics=unread)) for each in self.seen.endpoints)
         self.seen = replace(self.seen, endpoints=endpoints)
 
@@ -127,32 +127,32 @@ class Members:
 
     def read(self, *names: str, seconds: float) -> None:
         for name in names:
-            self._bend(name, quorum_read=Answer(1000, seconds=seconds))
+            self._bend(name, quorum_read=ProbeResult(1000, seconds=seconds))
 
     def fail(self, name: str, question: str, code: str = "etcd.timeout") -> None:
-        self._bend(name, **{question: Answer.failed(Failure(code, "no answer"))})
+        self._bend(name, **{question: ProbeResult.failed(Failure(code, "no answer"))})
 
     def alarm(self, kind: str, *names: str) -> None:
         """m1 tells of it."""
-        self._bend("m1", alarms=Answer(tuple(Alarm(member_id(name), kind) for name in names)))
+        self._bend("m1", alarms=ProbeResult(tuple(Alarm(member_id(name), kind) for name in names)))
 
     def lists(self, name: str, *rows: str, unstarted: str = "", is_learner: bool = False) -> None:
         waiting = [made.row(unstarted, has_started=False, is_learner=is_learner)] if unstarted else []
-        self._bend(name, members=Answer(made.member_list(*map(made.row, rows), *waiting)))
+        self._bend(name, members=ProbeResult(made.member_list(*map(made.row, rows), *waiting)))
 
     def clocks(self, *offsets: float) -> None:
         for number, offset in enumerate(offsets, start=1):
-            self._bend(f"m{number}", http={"clock": Answer(seen.ClockReading(offset, 0.5))})
+            self._bend(f"m{number}", http={"clock": ProbeResult(seen.ClockReading(offset, 0.5))})
 
     def flag(self, name: str, flag: str) -> None:
-        self._bend(name, http={"command_line": Answer(("etcd", flag, f"--name={name}"))})
+        self._bend(name, http={"command_line": ProbeResult(("etcd", flag, f"--name={name}"))})
 
     def unready(self, name: str, check: str) -> None:
-        self._bend(name, http={"ready": Answer(seen.HttpChecks(is_passed=False, failed=(check,)))})
+        self._bend(name, http={"ready": ProbeResult(seen.HttpChecks(is_passed=False, failed=(check,)))})
 
     def unhealthy(self, name: str, reason: str) -> None:
         index = int(name[1:]) - 1
-        health = Answer(seen.HttpHealth(is_healthy=False, reason=reason))
+        health = ProbeResult(seen.HttpHealth(is_healthy=False, reason=reason))
         self.endpoint(name, http=replace(self.seen.endpoints[index].http, health=health))
 
     def endpoint(self, name: str, **fields: Any) -> None:
@@ -165,21 +165,21 @@ class Members:
     def also(self, url: str, leads_to: str = "", **fields: Any) -> None:
         """One more endpoint is asked; where it leads to no member, it is silent."""
         twins = (each for each in self.seen.endpoints if each.endpoint == endpoint_of(leads_to))
-        twin = next(twins, seen.EndpointObservation(url, status=Answer.failed(made.TIMED_OUT)))
+        twin = next(twins, seen.EndpointObservation(url, status=ProbeResult.failed(made.TIMED_OUT)))
         self.seen = replace(self.seen, endpoints=(*self.seen.endpoints, replace(twin, endpoint=url, **fields)))
 
     def shows(self, name: str, days: float, lifetime: float = 365, **fields: Any) -> None:
         """Its server certificate ends in so many days."""
         shown = made.certificate(CertificateRole.SERVER, endpoint_of(name), days=days, lifetime_days=lifetime)
-        self._bend(name, http={"certificate": Answer(replace(shown, **fields))})
+        self._bend(name, http={"certificate": ProbeResult(replace(shown, **fields))})
 
     def own(self, role: str, days: float | None, **fields: Any) -> None:
         """One more certificate of this machine ends in so many days; None: it cannot be read."""
         lifetime = 3650 if role == "ca" else 365
         new = made.certificate(CertificateRole(role), f"/{role}.crt", days=days or 0, lifetime_days=lifetime)
-        read = Answer((*(self.seen.own_certificates.value or ()), replace(new, **fields)))
-        unread: Answer[Any] = Answer.failed(Failure("config", f"{new.source}: no such file"))
-        self.seen = replace(self.seen, own_certificates=unread if days is None else read)
+        read = ProbeResult((*(self.seen.local_certificates.value or ()), replace(new, **fields)))
+        unread: ProbeResult[Any] = ProbeResult.failed(Failure("config", f"{new.source}: no such file"))
+        self.seen = replace(self.seen, local_certificates=unread if days is None else read)
 
     def _bend(self, name: str, **changes: Any) -> None:
         self.seen = made.all_bent(self.seen, **changes) if name == "all" else made.bent(self.seen, name, **changes)
@@ -206,8 +206,8 @@ class Round(Members):
     def store(self, **fields: Any) -> None:
         """Change fields of `SnapshotFacts`."""
         if self.facts is None:
-            sound = catalogue_of(snapshot(MORNING, revision=900, cluster_id=OURS))
-            self.facts = SnapshotFacts(store="s3://bucket", catalogue=sound, interval=DAY)
+            sound = catalog_of(snapshot(MORNING, revision=900, cluster_id=OURS))
+            self.facts = SnapshotFacts(store="s3://bucket", catalog=sound, interval=DAY)
             self.marker()
         self.facts = replace(self.facts, **fields)
 
@@ -218,17 +218,17 @@ class Round(Members):
         """Add a snapshot that delete markers hide."""
         taken = snapshot(MORNING - days_ago * DAY)
         hidden = (HiddenSnapshot(str(taken.id), taken.taken_at, hidden_at=MORNING),)
-        self.store(catalogue=replace(catalogue_of(self._last()), hidden=hidden))
+        self.store(catalog=replace(catalog_of(self._last()), hidden=hidden))
 
     def deny_versions(self, *, is_versioned: bool | None) -> None:
         failure = HiddenCheckFailure("store.denied", "access denied", "Grant s3:ListBucketVersions.", is_versioned)
-        self.store(catalogue=replace(catalogue_of(self._last()), hidden_check_failure=failure))
+        self.store(catalog=replace(catalog_of(self._last()), hidden_check_failure=failure))
 
     def lifecycle_problem(self, code: str) -> None:
         self.store(lifecycle_problems=(LifecycleProblem(code, "a rule conflicts", "Change the bucket's rule.", "old"),))
 
     def empty_store(self) -> None:
-        self.store(catalogue=catalogue_of())
+        self.store(catalog=catalog_of())
 
     def marker(self, *cluster_ids: str, days_ago: float = 30) -> None:
         ids, since = cluster_ids or (OURS,), MORNING - days_ago * DAY
@@ -240,7 +240,7 @@ class Round(Members):
         self.store(thresholds=Thresholds(snapshot_stale_warning_intervals=intervals))
 
     def snapshot(self, days_ago: float = 0, *, lead_days: float = 0, **more: Any) -> None:
-        """`more` as `fakes.catalogue.snapshot` takes it; `lead_days`: so far the store saw its taker's clock ahead."""
+        """`more` as `fakes.catalog.snapshot` takes it; `lead_days`: so far the store saw its taker's clock ahead."""
         taken = snapshot(MORNING - days_ago * DAY, **{"revision": 900, "cluster_id": OURS} | more)
         self._put(replace(taken, clock_lead=lead_days * DAY) if lead_days else taken)
 
@@ -249,7 +249,9 @@ class Round(Members):
         self._put(last.with_records(manifest=last.manifest.replace(database=last.manifest.database.replace(**fields))))
 
     def misrecord(self, name: str, is_really: str) -> None:
-        self.database(misrecorded=(MisrecordedEntry(id=id_text(member_id(name)), name=name, is_really=is_really),))
+        self.database(
+            misrecorded=(MisrecordedEntry(id=format_etcd_id(member_id(name)), name=name, is_really=is_really),)
+        )
 
     def hashes(self, *hashes: int, last_compacted_at: int = 5) -> None:
         """m1, m2 and so on answered these when the snapshot was compared with them."""
@@ -258,7 +260,7 @@ class Round(Members):
             HashKvWitness(member=f"m{n + 1}", revision=900, compact_revision=places[n], live_hash=live, file_hash=1)
             for n, live in enumerate(hashes)
         )
-        self._put(with_proof(self._last(), ProofLevel.CONSISTENT, witnesses=witnesses))
+        self._put(with_proof(self._last(), VerificationLevel.CONSISTENT, witnesses=witnesses))
 
     def keys_open(self, **opened: int) -> None:
         """The key file of each node opened so many of 5 values."""
@@ -267,7 +269,11 @@ class Round(Members):
         self._put(last.with_records(manifest=last.manifest.replace(key_files=trials)))
 
     def drill(self, result: str = "passed", *, days_ago: float = 0) -> None:
-        self._put(with_proof(self._last(), ProofLevel.RESTORABLE, ProofResult(result), at=MORNING - days_ago * DAY))
+        self._put(
+            with_proof(
+                self._last(), VerificationLevel.RESTORABLE, VerificationResult(result), at=MORNING - days_ago * DAY
+            )
+        )
 
     def drill_every(self, days: float) -> None:
         self.store(drill_max_age=days * DAY)
@@ -283,40 +289,42 @@ class Round(Members):
         elif how == "unreadable":
             found = {"unreadable": (stored.UnreadableEntry(str(ODD.id), "manifest.invalid", "is cut off"),)}
         else:
-            found = {"unsigned": (replace(ODD, vouching=Vouching(Standing[how.upper()], "somebody")),)}
-        self.store(catalogue=replace(catalogue_of(*self.taken), **found))
+            found = {"unsigned": (replace(ODD, signature=SignatureCheck(SignatureStatus[how.upper()], "somebody")),)}
+        self.store(catalog=replace(catalog_of(*self.taken), **found))
 
     def lose_keys(self, before: int, after: int) -> None:
-        fall = KeyFall(keys_before=before, before_at=MORNING - HOUR, keys_after=after, at=MORNING)
-        self.store(trip=Trip(fall, "20260820T020000Z-aaaa", "20260820T030000Z-bbbb"))
+        fall = KeyCountDrop(keys_before=before, before_at=MORNING - HOUR, keys_after=after, at=MORNING)
+        self.store(mass_deletion=MassDeletion(fall, "20260820T020000Z-aaaa", "20260820T030000Z-bbbb"))
 
     def watch(self, *, bad: int = 0, fits: bool = True, clusters: str = "") -> None:
         """Another tool's files are watched: so many empty ones came after the newest good one."""
         empty: dict[str, Any] = {"size_bytes": 0, "code": "snapshot.damaged", "reason": "has 0 bytes"}
         times = [MORNING + (number + 1) * DAY for number in range(bad)]
-        ledger = WatchLedger(
+        ledger = ExternalBackupLedger(
             store="file:///backups/",
             looking_since=MORNING,
             bad=tuple(BadFile(name=f"{at:%d}.db", modified_at=at, taken_at=at, **empty) for at in times),
             server_token=ServerToken(names=("0123456789ab",), fits=fits),
-            clusters=tuple(WatchedCluster(members=(name,), files=f"etcd-{name}") for name in clusters),
+            clusters=tuple(ExternalBackupCluster(members=(name,), files=f"etcd-{name}") for name in clusters),
         )
-        self.store(watched=ledger)
+        self.store(external_backups=ledger)
 
     def pad_newest(self) -> None:
         """Make the newest snapshot an external backup with trailing padding."""
         assert self.facts is not None
-        *older, newest = self.facts.catalogue.snapshots
-        file = WatchedFile(store="file:///backups/", name="etcd.db", size_bytes=33312, modified_at=newest.taken_at)
+        *older, newest = self.facts.catalog.snapshots
+        file = ExternalBackupLocation(
+            store="file:///backups/", name="etcd.db", size_bytes=33312, modified_at=newest.taken_at
+        )
         padding = StageFacts(name="padded", parameters={"start": 0, "bytes": 32800})
         padded = newest.with_records(manifest=newest.manifest.replace(watched=file, stages=(padding,)))
-        self.store(catalogue=replace(self.facts.catalogue, snapshots=(*older, padded)))
+        self.store(catalog=replace(self.facts.catalog, snapshots=(*older, padded)))
 
     def rpo(self, hours: float, *, ages: tuple[float, ...] = (1,), share: float = 0, **outlook: float) -> None:
         """All in hours. `share` is of four hours; `outlook` is `next_in` and `gap` between two runs."""
         budget: dict[str, Any] = {"rpo_share": share, "window": 4 * HOUR} if share else {}
         next_in, gap = (outlook[name] * HOUR if name in outlook else None for name in ("next_in", "gap"))
-        planned = Outlook(None if next_in is None else MORNING + next_in, gap) if outlook else None
+        planned = ScheduleForecast(None if next_in is None else MORNING + next_in, gap) if outlook else None
         wanted = Objectives(rpo=hours * HOUR if hours else None, **budget)
         self.store(objectives=standing(*(age * HOUR for age in ages), objectives=wanted, outlook=planned))
 
@@ -333,7 +341,7 @@ class Round(Members):
         gaps = {"open": (MORNING - MINUTE, None), "closed": (MORNING - 2 * MINUTE, MORNING - MINUTE)}
         state = RecordingState(
             waiting_bytes=waiting_mib << 20,
-            gap=Gap(*gaps[gap], "etcd had compacted") if gap else None,
+            gap=RecordingGap(*gaps[gap], "etcd had compacted") if gap else None,
             failure=Failure(fails, "the user may not read all keys") if fails else None,
         )
         self.store(
@@ -347,4 +355,4 @@ class Round(Members):
 
     def _put(self, taken: stored.Snapshot) -> None:
         self.taken.append(taken)
-        self.store(catalogue=catalogue_of(*self.taken))
+        self.store(catalog=catalog_of(*self.taken))

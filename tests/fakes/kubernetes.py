@@ -11,10 +11,10 @@ from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import TypeVar
 
-from etcd_dr.domain.left_behind import ClosedWebhook
 from etcd_dr.domain.members.observation import KubernetesStatus, NodeReadiness, SigningRequest
+from etcd_dr.domain.stale_state import BlockingWebhook
 from etcd_dr.errors import ApiUnreachable, KubernetesError
-from etcd_dr.ports.kubernetes import ApiAccess, Lead, PodTrial
+from etcd_dr.ports.kubernetes import ApiAccess, LeaderLease, PodTrial
 
 T = TypeVar("T")
 
@@ -37,7 +37,7 @@ class FakeKubernetes:
     since: int = 1_000_000_000
     works: bool = True
     policy: str = ""
-    leads: dict[str, Lead] = field(default_factory=dict)
+    leads: dict[str, LeaderLease] = field(default_factory=dict)
     heard: dict[str, int] = field(default_factory=dict)
     trials: dict[str, FakeTrial] = field(default_factory=dict)
     requests: list[SigningRequest] = field(default_factory=list)
@@ -45,14 +45,14 @@ class FakeKubernetes:
     failing: dict[str, list[tuple[str, ...] | KubernetesError]] = field(default_factory=dict)
     """By URL: what an API server answers first, one for each question: the checks that fail, or an error."""
     asked: list[str] = field(default_factory=list)
-    closed_webhooks: tuple[ClosedWebhook, ...] = ()
+    closed_webhooks: tuple[BlockingWebhook, ...] = ()
     refuses: str = ""
     """What every new object is answered; empty: they are taken."""
 
     def __post_init__(self) -> None:
         self.revision = self.since
         for component in ("kube-controller-manager", "kube-scheduler"):
-            self.leads.setdefault(component, Lead(component, f"{component}-of-before", 1))
+            self.leads.setdefault(component, LeaderLease(component, f"{component}-of-before", 1))
         for node in self.nodes:
             self.heard.setdefault(node, self.write())
 
@@ -89,13 +89,13 @@ class FakeApiServer:
         self._cluster = cluster
         self._url = url
 
-    def unready(self, *, deadline: float) -> tuple[str, ...]:
+    def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]:
         return self._do("unready", lambda: ())
 
-    def lead(self, component: str, *, deadline: float) -> Lead | None:
+    def leader_lease(self, component: str, *, deadline: float) -> LeaderLease | None:
         return self._do("lead", lambda: lead if (lead := self._cluster.leads.get(component)) and lead.holder else None)
 
-    def end_lead(self, lead: Lead, *, deadline: float) -> bool:
+    def release_leader_lease(self, lead: LeaderLease, *, deadline: float) -> bool:
         def end() -> bool:
             now = self._cluster.leads.get(lead.component)
             if now is None or now.revision != lead.revision:
@@ -105,23 +105,23 @@ class FakeApiServer:
 
         return self._do("end_lead", end)
 
-    def lacking(self, *, since: int, deadline: float) -> tuple[str, ...]:
+    def control_plane_problems(self, *, since: int, deadline: float) -> tuple[str, ...]:
         def look() -> tuple[str, ...]:
             silent, nodes = self._silent(since), self._cluster.nodes
             return tuple(f"node {node} is not ready" for node in nodes if not nodes[node] or node in silent)
 
         return self._do("lacking", look)
 
-    def silent_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
+    def unresponsive_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
         return self._do("silent_nodes", lambda: self._silent(since))
 
-    def closed_webhooks(self, *, deadline: float) -> tuple[ClosedWebhook, ...]:
+    def unavailable_webhooks(self, *, deadline: float) -> tuple[BlockingWebhook, ...]:
         return self._do("closed_webhooks", lambda: self._cluster.closed_webhooks)
 
-    def try_out(self, name: str, *, deadline: float) -> PodTrial:
+    def advance_trial(self, name: str, *, deadline: float) -> PodTrial:
         return self._do("try_out", lambda: self._try_out(name))
 
-    def end_trial(self, name: str, *, deadline: float) -> None:
+    def delete_trial(self, name: str, *, deadline: float) -> None:
         def end() -> None:
             if self._cluster.trials.pop(name, None) is not None:
                 self._cluster.deleted.append(name)
@@ -152,7 +152,7 @@ class FakeApiServer:
                     "waiting for kube-controller-manager to create the default service account in the test namespace"
                 )
             if self._cluster.policy:
-                return PodTrial("", refused=self._cluster.policy)
+                return PodTrial("", rejection=self._cluster.policy)
             trial.has_pod = True
         if works and not trial.ran:
             trial.node, trial.ran = trial.node or next(iter(self._cluster.nodes)), True

@@ -49,7 +49,7 @@ class FakeScratch:
         self._numbers = count(1)
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         return str(self._directory)
 
     @property

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from etcd_dr.domain.nodes.surroundings import LoginInUse
+from etcd_dr.domain.nodes.environment import LoginIdentity
 
 
 def fake_hash(password: str) -> bytes:
@@ -21,11 +21,11 @@ class FakeLogin:
     has_certificate: bool = False
 
     @property
-    def in_use(self) -> LoginInUse:
-        return LoginInUse(user=self.user, has_certificate=self.has_certificate)
+    def in_use(self) -> LoginIdentity:
+        return LoginIdentity(user=self.user, has_certificate=self.has_certificate)
 
-    def fits(self, stored: bytes) -> bool:
+    def matches_hash(self, stored: bytes) -> bool:
         return stored == fake_hash(self.password)
 
-    def hashed(self) -> bytes:
+    def hash_password(self) -> bytes:
         return fake_hash(self.password)

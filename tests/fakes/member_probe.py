@@ -19,8 +19,7 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import (
-    NOT_ASKED,
-    Answer,
+    NOT_PROBED,
     Certificate,
     CertificateRole,
     ClockReading,
@@ -28,6 +27,7 @@ from etcd_dr.domain.members.observation import (
     HttpHealth,
     HttpProbe,
     MemberMetrics,
+    ProbeResult,
 )
 from etcd_dr.errors import EtcdError, Failure
 from fakes.clock import MORNING
@@ -51,7 +51,7 @@ class FakeMemberProbe:
         self.metrics: dict[str, MemberMetrics] = {}
         self.flags: dict[str, tuple[str, ...]] = {}
         self.certificates: dict[str, Certificate] = {}
-        self.own: Answer[tuple[Certificate, ...]] = Answer(
+        self.own: ProbeResult[tuple[Certificate, ...]] = ProbeResult(
             (self._issued(CertificateRole.CLIENT, "/client.crt"), self._issued(CertificateRole.CA, "/ca.crt"))
         )
         self.names: dict[str, tuple[str, ...]] = {}
@@ -61,30 +61,30 @@ class FakeMemberProbe:
         """Let every question to this URL hang until the event that is returned is set."""
         return self._held.setdefault(url, threading.Event())
 
-    def visit(self, url: str, *, deadline: float) -> HttpProbe:
+    def probe_http(self, url: str, *, deadline: float) -> HttpProbe:
         self._called("visit", url)
         failure, shown = self._failure(url, deadline), self._shown(url, CertificateRole.SERVER)
         if failure is not None:
-            failed: Answer[Any] = Answer.failed(failure)
+            failed: ProbeResult[Any] = ProbeResult.failed(failure)
             return HttpProbe(shown if failure.code == "etcd.tls" else failed, *[failed] * 6)
         return self._pages(self._cluster.reach(self._endpoint(url), deadline), shown)
 
-    def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> Answer[Certificate]:
+    def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:
         self._called("certificate", url)
         if not url.startswith("https://"):
-            return NOT_ASKED if url.startswith("http://") else Answer.failed(_malformed(url))
+            return NOT_PROBED if url.startswith("http://") else ProbeResult.failed(_malformed(url))
         failure = self._failure(url, deadline)
         if failure is not None and failure.code != "etcd.tls":
-            return Answer.failed(failure)
+            return ProbeResult.failed(failure)
         return self._shown(url, role)
 
     def addresses(self, url: str) -> tuple[str, ...]:
         return self.names.get(urlsplit(url).hostname or "", ())
 
-    def own_certificates(self) -> Answer[tuple[Certificate, ...]]:
+    def local_certificates(self) -> ProbeResult[tuple[Certificate, ...]]:
         return self.own
 
-    def _pages(self, member: FakeMember, shown: Answer[Certificate]) -> HttpProbe:
+    def _pages(self, member: FakeMember, shown: ProbeResult[Certificate]) -> HttpProbe:
         has_leader = bool(self._cluster.leader_id(member))
         alarms = [alarm.kind for alarm in self._cluster.raised_alarms]
         reason = "" if has_leader else "RAFT NO LEADER"
@@ -94,12 +94,14 @@ class FakeMemberProbe:
         has_checks = _has_checks(member.version)
         return HttpProbe(
             certificate=shown,
-            clock=Answer(ClockReading(self.clock_offsets.get(member.name, 0.0), 0.5)),
-            metrics=Answer(self._metrics(member, has_leader)),
-            live=Answer(HttpChecks(is_passed=True)) if has_checks else Answer.failed(_NO_PAGE),
-            health=Answer(HttpHealth(is_healthy=has_leader and not alarms, reason=reason)),
-            ready=Answer(HttpChecks(not failed_checks, failed_checks)) if has_checks else Answer.failed(_NO_PAGE),
-            command_line=Answer(("/usr/bin/etcd", f"--name={member.name}", *self.flags.get(member.name, ()))),
+            clock=ProbeResult(ClockReading(self.clock_offsets.get(member.name, 0.0), 0.5)),
+            metrics=ProbeResult(self._metrics(member, has_leader)),
+            live=ProbeResult(HttpChecks(is_passed=True)) if has_checks else ProbeResult.failed(_NO_PAGE),
+            health=ProbeResult(HttpHealth(is_healthy=has_leader and not alarms, reason=reason)),
+            ready=ProbeResult(HttpChecks(not failed_checks, failed_checks))
+            if has_checks
+            else ProbeResult.failed(_NO_PAGE),
+            command_line=ProbeResult(("/usr/bin/etcd", f"--name={member.name}", *self.flags.get(member.name, ()))),
         )
 
     def _metrics(self, member: FakeMember, has_leader: bool) -> MemberMetrics:
@@ -122,8 +124,8 @@ class FakeMemberProbe:
             return Failure(error.code, error.message)
         return None
 
-    def _shown(self, url: str, role: CertificateRole) -> Answer[Certificate]:
-        return Answer(self.certificates.get(url) or self._issued(role, url))
+    def _shown(self, url: str, role: CertificateRole) -> ProbeResult[Certificate]:
+        return ProbeResult(self.certificates.get(url) or self._issued(role, url))
 
     def _issued(self, role: CertificateRole, source: str) -> Certificate:
         is_ca = role is CertificateRole.CA

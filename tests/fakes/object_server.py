@@ -22,7 +22,7 @@ from threading import RLock
 from typing import Any
 from uuid import UUID
 
-from etcd_dr.domain.objects.resources import Resource, Resources
+from etcd_dr.domain.objects.resources import ApiResource, ApiResources
 from etcd_dr.errors import (
     ApiDenied,
     ApiUnreachable,
@@ -35,9 +35,12 @@ from fakes.stored_objects import Document, document_of
 
 VERBS = frozenset({"create", "delete", "get", "list", "patch", "update"})
 _KINDS = {
-    *(Resource("", "v1", kind, f"{kind.lower()}s", True, VERBS) for kind in ("ConfigMap", "Secret", "ServiceAccount")),
     *(
-        Resource(group, "v1", kind, f"{kind.lower()}s", is_namespaced, VERBS, has_status=True)
+        ApiResource("", "v1", kind, f"{kind.lower()}s", True, VERBS)
+        for kind in ("ConfigMap", "Secret", "ServiceAccount")
+    ),
+    *(
+        ApiResource(group, "v1", kind, f"{kind.lower()}s", is_namespaced, VERBS, has_status=True)
         for group, is_namespaced, kinds in (
             ("", False, ("Namespace", "PersistentVolume")),
             ("", True, ("Service", "Pod", "PersistentVolumeClaim")),
@@ -45,7 +48,7 @@ _KINDS = {
         )
         for kind in kinds
     ),
-    Resource("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses", False, VERBS),
+    ApiResource("scheduling.k8s.io", "v1", "PriorityClass", "priorityclasses", False, VERBS),
 }
 _STATUS = {403: ApiDenied, 404: ResourceMissing, 409: ResourceConflict, 500: ApiUnreachable}
 _STATUS |= dict.fromkeys((400, 422), ResourceInvalid)
@@ -105,7 +108,7 @@ class FakeObjectServer:
         """Let the next calls of a name and kind end so; both empty: all of them."""
         self._troubles.append(Trouble(error, call, kind, times, is_late))
 
-    def resource(self, kind: str) -> Resource:
+    def resource(self, kind: str) -> ApiResource:
         return next(each for each in self._resources if each.kind == kind)
 
     def recover(self) -> None:
@@ -117,20 +120,22 @@ class FakeObjectServer:
         for place in [each for each in self.objects if each[1] == name or each == ("namespaces", "", name)]:
             del self.objects[place]
 
-    def serve(self, resource: Resource) -> None:
+    def serve(self, resource: ApiResource) -> None:
         """Serve one more collection."""
         self._resources.add(resource)
 
     # The port
 
-    def resources(self, *, afresh: bool = False) -> Resources:
-        return self._do("resources", "", lambda: Resources(tuple(sorted(self._resources, key=lambda each: each.label))))
+    def resources(self, *, refresh: bool = False) -> ApiResources:
+        return self._do(
+            "resources", "", lambda: ApiResources(tuple(sorted(self._resources, key=lambda each: each.label)))
+        )
 
-    def get(self, resource: Resource, namespace: str, name: str) -> Document | None:
+    def get(self, resource: ApiResource, namespace: str, name: str) -> Document | None:
         return self._do("get", resource.kind, lambda: deepcopy(self.objects.get((resource.label, namespace, name))))
 
     def create(
-        self, resource: Resource, namespace: str, body: bytes, *, dry_run: bool = False, manager: str = ""
+        self, resource: ApiResource, namespace: str, body: bytes, *, dry_run: bool = False, manager: str = ""
     ) -> Document:
         def create() -> Document:
             said = _understood(body, resource, namespace)
@@ -151,7 +156,14 @@ class FakeObjectServer:
         return self._do("create", resource.kind, create, writes=not dry_run)
 
     def replace(
-        self, resource: Resource, namespace: str, name: str, body: bytes, *, dry_run: bool = False, status: bool = False
+        self,
+        resource: ApiResource,
+        namespace: str,
+        name: str,
+        body: bytes,
+        *,
+        dry_run: bool = False,
+        status: bool = False,
     ) -> Document:
         def replace() -> Document:
             said, place = _understood(body, resource, namespace), (resource.label, namespace, name)
@@ -174,7 +186,7 @@ class FakeObjectServer:
 
         return self._do("replace", resource.kind, replace, writes=not dry_run)
 
-    def merge(self, resource: Resource, namespace: str, name: str, change: Mapping[str, Any]) -> Document:
+    def merge(self, resource: ApiResource, namespace: str, name: str, change: Mapping[str, Any]) -> Document:
         def merge() -> Document:
             place = resource.label, namespace, name
             live = self._live(place)
@@ -183,7 +195,7 @@ class FakeObjectServer:
 
         return self._do("merge", resource.kind, merge, writes=True)
 
-    def delete(self, resource: Resource, namespace: str, name: str, *, uid: str) -> None:
+    def delete(self, resource: ApiResource, namespace: str, name: str, *, uid: str) -> None:
         def delete() -> None:
             place = resource.label, namespace, name
             live = self._live(place)
@@ -196,7 +208,7 @@ class FakeObjectServer:
 
         self._do("delete", resource.kind, delete, writes=True)
 
-    def list(self, resource: Resource, namespace: str = "", *, only_metadata: bool = False) -> Iterator[Document]:
+    def list(self, resource: ApiResource, namespace: str = "", *, only_metadata: bool = False) -> Iterator[Document]:
         def rows() -> list[Document]:
             if resource not in self._resources:
                 raise refusal(404, "404 page not found")
@@ -279,7 +291,7 @@ class FakeObjectServer:
         if ports & {port.get("nodePort") for port in spec.get("ports") or ()}:
             raise refusal(422, "spec.ports[0].nodePort: Invalid value: provided port is already allocated")
 
-    def _born(self, said: Document, resource: Resource) -> Document:
+    def _born(self, said: Document, resource: ApiResource) -> Document:
         """Return an object with what the server gives it; its status, and the marks of an old deletion, are dropped."""
         made = _without(said, ("status",) if resource.has_status else ())
         uid = str(UUID(int=next(self._uids)))
@@ -302,7 +314,7 @@ class FakeObjectServer:
         return document
 
 
-def _understood(body: bytes, resource: Resource, namespace: str) -> Document:
+def _understood(body: bytes, resource: ApiResource, namespace: str) -> Document:
     said = document_of(body)
     if (said["apiVersion"], said["kind"]) != (resource.api_version, resource.kind):
         raise refusal(400, f"the API version in the data ({said['apiVersion']}) is not the expected one")

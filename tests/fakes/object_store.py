@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from itertools import count
 
-from etcd_dr.adapters.stores import checked_folder, checked_key, checked_prefix, is_key
+from etcd_dr.adapters.stores import is_valid_key, validate_folder, validate_key, validate_prefix
 from etcd_dr.errors import (
     EtcdDrError,
     ObjectExists,
@@ -173,7 +173,7 @@ class FakeObjectStore:
         return ""
 
     def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
-        self._begin("put", checked_key(key, store=self.url()))
+        self._begin("put", validate_key(key, store=self.url()))
         with self._mutex:
             for name in [name for name in self._planned_keys if key.endswith(name)]:
                 raise self._planned_keys.pop(name)
@@ -192,16 +192,16 @@ class FakeObjectStore:
             return self._place(key, bytes(body), if_absent=False)
 
     def check_writable(self, key: str) -> None:
-        self._begin("check_writable", checked_key(key, store=self.url()))
+        self._begin("check_writable", validate_key(key, store=self.url()))
         with self._mutex:
             self._need_room(key, 1)
 
     def begin_upload(self, key: str) -> _FakeUpload:
-        self._begin("begin_upload", checked_key(key, store=self.url()))
+        self._begin("begin_upload", validate_key(key, store=self.url()))
         return self._open_upload(key, begun_at=self._now())
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
-        self._begin("get", checked_key(key, store=self.url()))
+        self._begin("get", validate_key(key, store=self.url()))
         body = self._held(key).body
         if len(body) > limit_bytes:
             raise StoreError(
@@ -213,17 +213,17 @@ class FakeObjectStore:
 
     @contextmanager
     def read(self, key: str) -> Iterator[Iterator[bytes]]:
-        self._begin("read", checked_key(key, store=self.url()))
+        self._begin("read", validate_key(key, store=self.url()))
         yield self._chunks(key, self._held(key).body)
 
     def head(self, key: str) -> StoreEntry:
-        self._begin("head", checked_key(key, store=self.url()))
+        self._begin("head", validate_key(key, store=self.url()))
         return self._facts(key)
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
-        self._begin("list", checked_prefix(prefix, store=self.url()))
+        self._begin("list", validate_prefix(prefix, store=self.url()))
         for key in self.keys if on_omitted else ():
-            if key.startswith(prefix) and not is_key(key) and not key.endswith("/"):
+            if key.startswith(prefix) and not is_valid_key(key) and not key.endswith("/"):
                 on_omitted(key)
         for key in self._visible(prefix):
             held = self._objects.get(key)
@@ -232,12 +232,12 @@ class FakeObjectStore:
                 yield StoreEntry(key, len(held.body), held.modified_at)
 
     def list_folders(self, prefix: str) -> Iterator[str]:
-        self._begin("list_folders", checked_folder(prefix, store=self.url()))
+        self._begin("list_folders", validate_folder(prefix, store=self.url()))
         rests = (key[len(prefix) :] for key in self._visible(prefix))
         yield from sorted({rest.split("/", 1)[0] for rest in rests if "/" in rest})
 
     def delete(self, key: str) -> None:
-        self._begin("delete", checked_key(key, store=self.url()))
+        self._begin("delete", validate_key(key, store=self.url()))
         if key in self._undeletable:
             raise self._undeletable[key]
         with self._mutex:
@@ -262,7 +262,7 @@ class FakeObjectStore:
         return PresignedUrl(f"{self.url(key)}?expires={seconds}")
 
     def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
-        self._begin("unfinished_uploads", checked_prefix(prefix, store=self.url()))
+        self._begin("unfinished_uploads", validate_prefix(prefix, store=self.url()))
         with self._mutex:
             found = [upload.facts for upload in self._uploads.values() if upload.key.startswith(prefix)]
         yield from found
@@ -314,7 +314,7 @@ class FakeObjectStore:
         return StoreEntry(key, len(held.body), held.modified_at, held.locked_until)
 
     def _visible(self, prefix: str) -> list[str]:
-        return [key for key in self.keys if key.startswith(prefix) and is_key(key)]
+        return [key for key in self.keys if key.startswith(prefix) and is_valid_key(key)]
 
     def _open_upload(self, key: str, *, begun_at: datetime) -> _FakeUpload:
         upload = _FakeUpload(self, key, token=f"upload-{next(self._tokens)}", begun_at=begun_at)
@@ -367,7 +367,7 @@ class _FakeUpload:
 
     @property
     def facts(self) -> UnfinishedUpload:
-        return UnfinishedUpload(key=self.key, token=self.token, begun_at=self.begun_at)
+        return UnfinishedUpload(key=self.key, token=self.token, started_at=self.begun_at)
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
         store = self._store

@@ -12,7 +12,7 @@ from __future__ import annotations
 from typing import Any
 
 from etcd_dr.domain.objects.stored import StoredObject, read_object
-from etcd_dr.domain.protobuf import encoded_field
+from etcd_dr.domain.protobuf import encode_field
 from fakes.bolt_file import BoltFile
 from fakes.etcd_history import EtcdHistory
 from fakes.stored_objects import METADATA, Document, key_of, stored
@@ -92,7 +92,7 @@ def file_of(history: EtcdHistory) -> bytes:
 def message(**fields: Any) -> bytes:
     """Return protobuf without a schema: `message(_1="name", _2=b"...")`; a list is a repeated field."""
     return b"".join(
-        encoded_field(int(number[1:]), each)
+        encode_field(int(number[1:]), each)
         for number, value in fields.items()
         for each in (value if isinstance(value, list) else [value])
     )

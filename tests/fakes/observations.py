@@ -17,7 +17,6 @@ from typing import Any
 
 from etcd_dr.domain.cluster import Member, MemberList, MemberStatus
 from etcd_dr.domain.members.observation import (
-    Answer,
     Certificate,
     CertificateRole,
     ClockReading,
@@ -28,6 +27,7 @@ from etcd_dr.domain.members.observation import (
     HttpProbe,
     MemberMetrics,
     Observation,
+    ProbeResult,
 )
 from etcd_dr.errors import Failure
 from fakes.clock import MORNING
@@ -95,19 +95,19 @@ def _answering(me: Member, rows: tuple[Member, ...], names: list[str]) -> Endpoi
         is_learner=me.is_learner,
     )
     learner = Failure("etcd", "etcdserver: rpc not supported for learner")
-    refused: Answer[Any] = Answer.failed(learner)
+    refused: ProbeResult[Any] = ProbeResult.failed(learner)
     endpoint = endpoint_of(me.name)
     return EndpointObservation(
         endpoint=endpoint,
-        status=Answer(status, seconds=0.002),
-        status_again=Answer(status, seconds=0.002),
-        members=refused if me.is_learner else Answer(member_list(*rows), seconds=0.002),
-        quorum_read=refused if me.is_learner else Answer(1000, seconds=0.003),
-        alarms=refused if me.is_learner else Answer((), seconds=0.003),
+        status=ProbeResult(status, seconds=0.002),
+        status_again=ProbeResult(status, seconds=0.002),
+        members=refused if me.is_learner else ProbeResult(member_list(*rows), seconds=0.002),
+        quorum_read=refused if me.is_learner else ProbeResult(1000, seconds=0.003),
+        alarms=refused if me.is_learner else ProbeResult((), seconds=0.003),
         http=HttpProbe(
-            certificate=Answer(certificate(CertificateRole.SERVER, endpoint)),
-            clock=Answer(ClockReading(0.1, 0.5)),
-            metrics=Answer(
+            certificate=ProbeResult(certificate(CertificateRole.SERVER, endpoint)),
+            clock=ProbeResult(ClockReading(0.1, 0.5)),
+            metrics=ProbeResult(
                 MemberMetrics(
                     version="3.5.30",
                     process_started_at=1.0,
@@ -121,10 +121,12 @@ def _answering(me: Member, rows: tuple[Member, ...], names: list[str]) -> Endpoi
                     active_peers={member_id(name): True for name in names if name != me.name},
                 )
             ),
-            live=Answer(HttpChecks(is_passed=True)),
-            health=Answer(HttpHealth(is_healthy=True)),
-            ready=Answer(HttpChecks(is_passed=not me.is_learner, failed=("non_learner",) if me.is_learner else ())),
-            command_line=Answer(("/usr/bin/etcd", f"--name={me.name}")),
+            live=ProbeResult(HttpChecks(is_passed=True)),
+            health=ProbeResult(HttpHealth(is_healthy=True)),
+            ready=ProbeResult(
+                HttpChecks(is_passed=not me.is_learner, failed=("non_learner",) if me.is_learner else ())
+            ),
+            command_line=ProbeResult(("/usr/bin/etcd", f"--name={me.name}")),
         ),
     )
 
@@ -142,7 +144,7 @@ def bent(
     status: Mapping[str, Any] | None = None,
     metrics: Mapping[str, Any] | None = None,
     http: Mapping[str, Any] | None = None,
-    **answers: Answer[Any],
+    **answers: ProbeResult[Any],
 ) -> Observation:
     """Change what one member says: fields of both its status answers, of its metrics, pages, or whole answers."""
 
@@ -150,7 +152,7 @@ def bent(
         assert e.status.value is not None
         assert e.http.metrics.value is not None
         told = replace(e.status.value, **(status or {}))
-        pages = replace(e.http, metrics=Answer(replace(e.http.metrics.value, **(metrics or {}))), **(http or {}))
+        pages = replace(e.http, metrics=ProbeResult(replace(e.http.metrics.value, **(metrics or {}))), **(http or {}))
         first, again = replace(e.status, value=told), replace(e.status_again, value=told)
         return replace(e, **({"status": first, "status_again": again, "http": pages} | answers))
 
@@ -173,18 +175,18 @@ def silent(seen: Observation, *names: str, failure: Failure = REFUSED) -> Observ
 
 
 def _mute(e: EndpointObservation, failure: Failure) -> EndpointObservation:
-    failed: Answer[Any] = Answer.failed(failure)
+    failed: ProbeResult[Any] = ProbeResult.failed(failure)
     pages = HttpProbe(**{each.name: failed for each in fields(HttpProbe)})
     return EndpointObservation(e.endpoint, e.is_configured, status=failed, quorum_read=failed, http=pages)
 
 
 def without_quorum(seen: Observation) -> Observation:
     """Let everybody who answers know no leader, and every question that needs quorum hang."""
-    late: Answer[Any] = Answer.failed(TIMED_OUT)
+    late: ProbeResult[Any] = ProbeResult.failed(TIMED_OUT)
     return all_bent(
         seen,
         status={"leader_id": 0, "errors": ("etcdserver: no leader",)},
-        http={"health": Answer(HttpHealth(is_healthy=False, reason="RAFT NO LEADER"))},
+        http={"health": ProbeResult(HttpHealth(is_healthy=False, reason="RAFT NO LEADER"))},
         quorum_read=late,
         alarms=late,
     )
@@ -197,7 +199,7 @@ def unobserved(seen: Observation, name: str) -> Observation:
 
 def all_list(seen: Observation, *rows: Member) -> Observation:
     """Let every voter show this member list."""
-    return _each(seen, lambda e: replace(e, members=Answer(member_list(*rows))) if e.members.is_known else e)
+    return _each(seen, lambda e: replace(e, members=ProbeResult(member_list(*rows))) if e.members.is_known else e)
 
 
 def _each(seen: Observation, change: Callable[[EndpointObservation], EndpointObservation]) -> Observation:

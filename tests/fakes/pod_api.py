@@ -24,7 +24,7 @@ from websocket import ABNF
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
-from etcd_dr.adapters.kubernetes.transport import Login
+from etcd_dr.adapters.kubernetes.transport import KubernetesLogin
 from fakes.loopback import Http, listening
 from fakes.statefulset import Document, SetDocuments
 
@@ -87,7 +87,7 @@ class PodApi(ExitStack):
         self.url = f"http://127.0.0.1:{self.enter_context(listening(partial(Http, self._answer)))}"
 
     def client(self) -> StatefulSetApi:
-        api = KubernetesApi(Login(Configuration(host=self.url)), namespace=self.documents.namespace)
+        api = KubernetesApi(KubernetesLogin(Configuration(host=self.url)), namespace=self.documents.namespace)
         self.callback(api.close)
         return StatefulSetApi(api, self.documents.name)
 

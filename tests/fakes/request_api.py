@@ -17,7 +17,7 @@ from itertools import count
 from threading import RLock
 from typing import Literal
 
-from etcd_dr.domain.operator.requests import Request, RequestKind, RequestOrder, RequestStatus
+from etcd_dr.domain.operator.requests import RequestKind, RequestResource, RequestSpec, RequestStatus
 from etcd_dr.errors import EtcdDrError, HistoryExpired, ResourceConflict, ResourceMissing
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.operator import RequestChange, RequestChanges, RequestList
@@ -43,7 +43,7 @@ class FakeRequestApi:
     kubernetes_events: list[KubernetesEvent] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self._kept: dict[tuple[RequestKind, str], Request] = {}
+        self._kept: dict[tuple[RequestKind, str], RequestResource] = {}
         self._history: list[tuple[RequestKind, RequestChange]] = []
         self._versions = count(1)
         self._uids = count(1)
@@ -52,7 +52,7 @@ class FakeRequestApi:
         self.failures_met = 0
         self._floor = 0
 
-    def create(self, order: RequestOrder) -> Request:
+    def create(self, order: RequestSpec) -> RequestResource:
         self._answer()
         name = order.name or f"{order.cluster}-{next(self._uids)}"
         with self._mutex:
@@ -63,11 +63,11 @@ class FakeRequestApi:
                 replace(request, note=order.note, wants_pin=order.wants_pin, selector=order.selector, ttl=order.ttl)
             )
 
-    def replace_as_it_is(self, request: Request) -> Request:
+    def replace_as_it_is(self, request: RequestResource) -> RequestResource:
         """Let a request be what no schema would let in."""
         return self._keep(request)
 
-    def now(self, request: Request) -> Request:
+    def now(self, request: RequestResource) -> RequestResource:
         """Return the request as it is, without a call that may fail."""
         return self._kept[request.kind, request.name]
 
@@ -79,7 +79,7 @@ class FakeRequestApi:
         with self._mutex:
             return RequestList(tuple(each for (of, _), each in self._kept.items() if of is kind), str(self._version))
 
-    def get(self, request: Request) -> Request:
+    def get(self, request: RequestResource) -> RequestResource:
         self._answer()
         return self._find(request)
 
@@ -88,7 +88,7 @@ class FakeRequestApi:
         self._answer()
         yield RequestChanges(self._changes(kind, int(since)), lambda: None)
 
-    def update_status(self, request: Request, status: RequestStatus) -> Request:
+    def update_status(self, request: RequestResource, status: RequestStatus) -> RequestResource:
         self._answer()
         with self._mutex:
             self._same_version(request)
@@ -100,13 +100,13 @@ class FakeRequestApi:
                     claimed_by=status.claimed_by,
                     started_at=status.started_at,
                     finished_at=status.finished_at,
-                    answer=status.answer,
+                    result=status.result,
                     failure=status.failure,
                     recovery=status.recovery,
                 )
             )
 
-    def delete(self, request: Request) -> None:
+    def delete(self, request: RequestResource) -> None:
         self._answer()
         with self._mutex:
             if self._find(request).uid != request.uid:
@@ -115,7 +115,7 @@ class FakeRequestApi:
             self._tell(gone, is_deleted=True)
 
     def create_event(
-        self, request: Request, *, severity: Literal["Normal", "Warning"], reason: str, message: str
+        self, request: RequestResource, *, severity: Literal["Normal", "Warning"], reason: str, message: str
     ) -> None:
         self._answer()
         self.kubernetes_events.append(KubernetesEvent(request.name, severity, reason, message))
@@ -126,33 +126,35 @@ class FakeRequestApi:
         with self._mutex:
             before = self._kept.get((RequestKind.SNAPSHOT, name))
             made = before or replace(self._new(RequestKind.SNAPSHOT, name, cluster), is_record=True)
-            after = replace(made, phase=status.phase, finished_at=status.finished_at, answer=status.answer)
+            after = replace(made, phase=status.phase, finished_at=status.finished_at, result=status.result)
             if before != after:
                 self.statuses[name] = status
                 self._keep(after)
 
-    def _new(self, kind: RequestKind, name: str, cluster: str) -> Request:
-        return Request(kind, cluster, name, uid=f"uid-{next(self._uids)}", version="", created_at=self.clock.now())
+    def _new(self, kind: RequestKind, name: str, cluster: str) -> RequestResource:
+        return RequestResource(
+            kind, cluster, name, uid=f"uid-{next(self._uids)}", version="", created_at=self.clock.now()
+        )
 
-    def _keep(self, request: Request) -> Request:
+    def _keep(self, request: RequestResource) -> RequestResource:
         with self._mutex:
             kept = self._tell(request)
             self._kept[request.kind, request.name] = kept
             return kept
 
-    def _tell(self, request: Request, *, is_deleted: bool = False) -> Request:
+    def _tell(self, request: RequestResource, *, is_deleted: bool = False) -> RequestResource:
         self._version = next(self._versions)
         told = replace(request, version=str(self._version))
         self._history.append((request.kind, RequestChange(told.version, told, is_deleted=is_deleted)))
         return told
 
-    def _find(self, request: Request) -> Request:
+    def _find(self, request: RequestResource) -> RequestResource:
         found = self._kept.get((request.kind, request.name))
         if found is None:
             raise ResourceMissing("not found", subject=request.name)
         return found
 
-    def _same_version(self, request: Request) -> None:
+    def _same_version(self, request: RequestResource) -> None:
         if self._find(request).version != request.version:
             raise ResourceConflict("the object has been modified", subject=request.name)
 

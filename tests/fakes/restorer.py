@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from etcd_dr.domain.etcd_version import EtcdVersion, choose_version
 from etcd_dr.errors import Cancelled, EtcdDrError, FileUnreadable, SnapshotDamaged, ToolMissing, UsageError
 from etcd_dr.ports.context import Cancellation
-from etcd_dr.ports.programs import RestoreOrder
+from etcd_dr.ports.programs import MemberRestoreRequest
 
 DAMAGED = b"damaged"
 
@@ -21,7 +21,7 @@ class FakeRestorer:
 
     def __init__(self, versions: Sequence[str] = ("3.5.30",)) -> None:
         self.versions = [version for version in map(EtcdVersion.parse, versions) if version]
-        self.orders: list[RestoreOrder] = []
+        self.orders: list[MemberRestoreRequest] = []
         self.failures: list[EtcdDrError | None] = []
 
     def version_for(self, server: EtcdVersion | None, *, must_bump: bool = False) -> EtcdVersion:
@@ -32,22 +32,22 @@ class FakeRestorer:
             )
         return chosen
 
-    def restore(self, order: RestoreOrder, *, server: EtcdVersion | None, cancellation: Cancellation) -> None:
-        self.version_for(server, must_bump=order.bump_revision > 0)
-        if not order.source.is_file():
-            raise FileUnreadable("cannot read the snapshot file", subject=str(order.source))
-        if order.data_dir.is_dir() and any(order.data_dir.iterdir()):
-            raise UsageError("the data directory already exists", subject=str(order.data_dir))
+    def restore(self, request: MemberRestoreRequest, *, server: EtcdVersion | None, cancellation: Cancellation) -> None:
+        self.version_for(server, must_bump=request.bump_revision > 0)
+        if not request.source.is_file():
+            raise FileUnreadable("cannot read the snapshot file", subject=str(request.source))
+        if request.data_dir.is_dir() and any(request.data_dir.iterdir()):
+            raise UsageError("the data directory already exists", subject=str(request.data_dir))
         if cancellation.is_cancelled:
             raise Cancelled(f"the operation was canceled ({cancellation.reason})")
         failure = self.failures.pop(0) if self.failures else None
         if failure is not None:
             raise failure
-        if order.source.read_bytes() == DAMAGED:
-            raise SnapshotDamaged("the database is unreadable", subject=str(order.source))
-        self._make(order)
+        if request.source.read_bytes() == DAMAGED:
+            raise SnapshotDamaged("the database is unreadable", subject=str(request.source))
+        self._make(request)
 
-    def _make(self, order: RestoreOrder) -> None:
+    def _make(self, order: MemberRestoreRequest) -> None:
         self.orders.append(order)
         snap = order.data_dir / "member" / "snap"
         snap.mkdir(parents=True)

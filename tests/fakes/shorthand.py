@@ -2,7 +2,7 @@
 
 - A word begins with a time, less what it has in common with 2026-08-20T00:00: `19`, `19T23`, `20T11:30`, `05-01`.
   `A..B` is one snapshot of each day from A to B, or of each hour where both have one.
-- After a comma come a state of `fakes.catalogue.snapshot` (else it is proven), any of its fields as `name=value`, and
+- After a comma come a state of `fakes.catalog.snapshot` (else it is proven), any of its fields as `name=value`, and
   the names of MARKS.
 """
 
@@ -14,12 +14,12 @@ from datetime import datetime, timedelta
 from typing import Any
 
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.snapshots.catalogue import TIME_LABEL
+from etcd_dr.domain.snapshots.catalog import TIME_LABEL
 from etcd_dr.domain.snapshots.manifest import CompanionEntry, CompanionsFacts, StageFacts
 from etcd_dr.domain.snapshots.pin import Pin
-from etcd_dr.domain.snapshots.proof import DrillRecord, ProofLevel, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
-from fakes.catalogue import moment, snapshot, with_proof
+from etcd_dr.domain.snapshots.verification import DrillRecord, VerificationLevel, VerificationOrigin, VerificationResult
+from fakes.catalog import moment, snapshot, with_proof
 
 AGE = (StageFacts(name="age", parameters={"recipients": ("age1alice",)}),)
 
@@ -41,7 +41,7 @@ def companions(*names: str, size_bytes: int = 1, stages: tuple[StageFacts, ...] 
     return CompanionsFacts(plain_digest=digest, stored_digest=digest, stages=stages, files=files, **sizes)
 
 
-def _proven(level: ProofLevel, *, hours: int = 1, **more: object) -> Callable[[Snapshot], Snapshot]:
+def _proven(level: VerificationLevel, *, hours: int = 1, **more: object) -> Callable[[Snapshot], Snapshot]:
     return lambda one: with_proof(changed(one, stages=AGE), level, at=one.taken_at + timedelta(hours=hours), **more)
 
 
@@ -49,10 +49,10 @@ MARKS: dict[str, Callable[[Snapshot], Snapshot]] = {
     "pinned": lambda one: replace(one, pin=Pin(at=one.taken_at, by="somebody", reason="before an upgrade")),
     "lost": lambda one: replace(one, data=DataPresence.MISSING),
     "cut": lambda one: replace(one, data=DataPresence.SIZE_DIFFERS),
-    "drilled": _proven(ProofLevel.RESTORABLE, drill=DrillRecord(phases={}, rto_seconds=30.0)),
-    "scratch_drilled": _proven(ProofLevel.RESTORABLE, made_from=ProofOrigin.SCRATCH),
-    "drill_failed": _proven(ProofLevel.RESTORABLE, result=ProofResult.FAILED),
-    "opened": _proven(ProofLevel.INTACT, hours=240),
+    "drilled": _proven(VerificationLevel.RESTORABLE, drill=DrillRecord(phases={}, rto_seconds=30.0)),
+    "scratch_drilled": _proven(VerificationLevel.RESTORABLE, made_from=VerificationOrigin.SCRATCH),
+    "drill_failed": _proven(VerificationLevel.RESTORABLE, result=VerificationResult.FAILED),
+    "opened": _proven(VerificationLevel.INTACT, hours=240),
     "file_dated": lambda one: changed(one, labels={TIME_LABEL: "file"}),
 }
 

@@ -6,8 +6,8 @@ import copy
 from datetime import timedelta
 from typing import Any
 
-from etcd_dr.domain.members.observation import Answer
-from etcd_dr.domain.nodes.statefulset import GATE, StatefulSet, StatefulSetReport
+from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.nodes.statefulset import RECOVERY_GATE, StatefulSet, StatefulSetReport
 from fakes.clock import MORNING
 
 Document = dict[str, Any]
@@ -72,9 +72,9 @@ class SetDocuments:
             self.volumes[claim["spec"]["volumeName"]]["status"]["phase"] = "Released"
 
     def hold(self) -> None:
-        self.template["spec"]["schedulingGates"] = [{"name": GATE}]
+        self.template["spec"]["schedulingGates"] = [{"name": RECOVERY_GATE}]
         self.spec["updateStrategy"] = {"type": "OnDelete"}
 
     def report(self) -> StatefulSetReport:
-        found, volumes = StatefulSet(self.document), Answer(tuple(self.volumes.values()))
+        found, volumes = StatefulSet(self.document), ProbeResult(tuple(self.volumes.values()))
         return StatefulSetReport(self.namespace, self.name, found, pods=self.pods, claims=self.claims, volumes=volumes)

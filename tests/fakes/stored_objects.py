@@ -18,7 +18,7 @@ from typing import Any
 
 import cbor2
 
-from etcd_dr.domain.protobuf import encoded_field, fields, signed
+from etcd_dr.domain.protobuf import encode_field, iter_fields, to_int64
 
 Document = dict[str, Any]
 Schema = Mapping[str, tuple[int, Any]]
@@ -162,9 +162,9 @@ def stored(document: Mapping[str, Any]) -> bytes:
     schema = _schema(document["apiVersion"], document["kind"])
     if schema is None:
         return json.dumps(document).encode()
-    kind = encoded_field(1, document["apiVersion"]) + encoded_field(2, document["kind"])
+    kind = encode_field(1, document["apiVersion"]) + encode_field(2, document["kind"])
     body = {name: value for name, value in document.items() if name not in ("apiVersion", "kind")}
-    return b"k8s\0" + encoded_field(1, kind) + encoded_field(2, protobuf_of(body, schema))
+    return b"k8s\0" + encode_field(1, kind) + encode_field(2, protobuf_of(body, schema))
 
 
 def stored_as_cbor(document: Mapping[str, Any]) -> bytes:
@@ -185,8 +185,8 @@ def document_of(value: bytes) -> Document:
     if value.startswith(b"{"):
         found: Document = json.loads(value)
         return found
-    envelope = dict(fields(value.removeprefix(b"k8s\0")))
-    said = {number: text.decode() for number, text in fields(_raw(envelope[1])) if isinstance(text, bytes)}
+    envelope = dict(iter_fields(value.removeprefix(b"k8s\0")))
+    said = {number: text.decode() for number, text in iter_fields(_raw(envelope[1])) if isinstance(text, bytes)}
     schema = _schema(said[1], said[2])
     if schema is None:
         raise KeyError(said[2])
@@ -200,7 +200,7 @@ def protobuf_of(document: Mapping[str, Any], schema: Schema) -> bytes:
         if name not in schema:  # what is inline in JSON
             number, inner = schema[""]
             assert name in inner, name
-            written += encoded_field(number, protobuf_of({name: value}, inner))
+            written += encode_field(number, protobuf_of({name: value}, inner))
             continue
         number, kind = schema[name]
         for each in value if isinstance(kind, list) else [value]:
@@ -210,23 +210,23 @@ def protobuf_of(document: Mapping[str, Any], schema: Schema) -> bytes:
 
 def _written(number: int, value: Any, kind: Any) -> bytes:
     if isinstance(kind, Mapping):
-        return encoded_field(number, protobuf_of(value, kind))
+        return encode_field(number, protobuf_of(value, kind))
     if kind in ("map", "bytes map"):
         return b"".join(
-            encoded_field(number, encoded_field(1, name) + encoded_field(2, _entry(each, kind)))
+            encode_field(number, encode_field(1, name) + encode_field(2, _entry(each, kind)))
             for name, each in value.items()
         )
     match kind:
         case "time":
             seconds = int(datetime.fromisoformat(value).timestamp())
-            return encoded_field(number, encoded_field(1, seconds))
+            return encode_field(number, encode_field(1, seconds))
         case "raw":
-            return encoded_field(number, encoded_field(1, json.dumps(value)))
+            return encode_field(number, encode_field(1, json.dumps(value)))
         case "port":
             is_text = isinstance(value, str)
-            return encoded_field(number, encoded_field(1, int(is_text)) + encoded_field(3 if is_text else 2, value))
+            return encode_field(number, encode_field(1, int(is_text)) + encode_field(3 if is_text else 2, value))
         case _:
-            return encoded_field(number, value)
+            return encode_field(number, value)
 
 
 def _entry(value: str, kind: str) -> str | bytes:
@@ -236,7 +236,7 @@ def _entry(value: str, kind: str) -> str | bytes:
 def _document(raw: bytes, schema: Schema) -> Document:
     by_number = {number: (name, kind) for name, (number, kind) in schema.items()}
     found: Document = {}
-    for number, value in fields(raw):
+    for number, value in iter_fields(raw):
         name, kind = by_number[number]
         is_list = isinstance(kind, list)
         said = _read(value, kind[0] if is_list else kind)
@@ -253,10 +253,10 @@ def _document(raw: bytes, schema: Schema) -> Document:
 
 def _read(value: int | bytes, kind: Any) -> Any:
     if isinstance(value, int):
-        return bool(value) if kind == "flag" else signed(value)
+        return bool(value) if kind == "flag" else to_int64(value)
     if isinstance(kind, Mapping):
         return _document(value, kind)
-    inner = dict(fields(value)) if kind != "text" else {}
+    inner = dict(iter_fields(value)) if kind != "text" else {}
     match kind:
         case "map":
             return {_text(inner[1]): _text(inner.get(2, b""))}

@@ -19,7 +19,7 @@ from urllib.parse import urlsplit
 
 from etcd_dr.adapters.talos.members import TalosMember, TalosMemberProbe, TalosNodes
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer, Certificate, ClockReading
+from etcd_dr.domain.members.observation import NOT_PROBED, Certificate, ClockReading, ProbeResult
 from etcd_dr.domain.nodes.talos import (
     BOOT_ID_FILE,
     DATA_DIRECTORY,
@@ -27,11 +27,11 @@ from etcd_dr.domain.nodes.talos import (
     ETCD_SPEC,
     MACHINE_CONFIG,
     MACHINE_TYPE,
-    ROLES_FOR,
+    ROLES_BY_CALL,
     STATIC_PODS,
     TIME_STATUS,
     FileEntry,
-    MountUse,
+    MountUsage,
     ResourceKind,
     ServiceEvent,
     ServiceReport,
@@ -119,7 +119,7 @@ class FakeNode:
 
     roles: tuple[str, ...] = ("os:admin",)
     mode: str = "metal"
-    var: MountUse = field(default_factory=lambda: MountUse("/var", 50 << 30, 40 << 30))
+    var: MountUsage = field(default_factory=lambda: MountUsage("/var", 50 << 30, 40 << 30))
     data_partition: str = "EPHEMERAL"
     restore_fails_with: str = ""
     reboots_before_restoring: int = 0
@@ -170,7 +170,7 @@ class FakeNode:
         if call in self.failures:
             raise self.failures[call]
         name = call.partition(" ")[0]
-        allowed = (TalosRole.ADMIN,) if is_sensitive else ROLES_FOR.get(name, _READERS)
+        allowed = (TalosRole.ADMIN,) if is_sensitive else ROLES_BY_CALL.get(name, _READERS)
         if not set(allowed) & set(self.roles):
             needed = str(missing_role(name, self.roles, is_sensitive=is_sensitive))
             raise AccessDenied(
@@ -219,7 +219,7 @@ class FakeNode:
         self._ask(f"List {path}")
         return self.directories.get(path)
 
-    def mounts(self, *, deadline: float) -> tuple[MountUse, ...]:
+    def mounts(self, *, deadline: float) -> tuple[MountUsage, ...]:
         self._ask("Mounts")
         return (self.var,)
 
@@ -389,18 +389,18 @@ class FakePorts:
 
     listen: bool
 
-    def is_open(self, host: str, port: int, *, deadline: float) -> Answer[bool]:
-        return Answer(self.listen)
+    def is_open(self, host: str, port: int, *, deadline: float) -> ProbeResult[bool]:
+        return ProbeResult(self.listen)
 
-    def authority(self, host: str, port: int, *, deadline: float) -> Answer[str]:
-        return Answer("aa")
+    def authority(self, host: str, port: int, *, deadline: float) -> ProbeResult[str]:
+        return ProbeResult("aa")
 
 
 class FakeTalosProbe(TalosMemberProbe):
     """The real one, without a talosconfig."""
 
-    def own_certificates(self) -> Answer[tuple[Certificate, ...]]:
-        return NOT_ASKED
+    def local_certificates(self) -> ProbeResult[tuple[Certificate, ...]]:
+        return NOT_PROBED
 
 
 def observer_of(fleet: FakeFleet, *, clock: Clock) -> ClusterObserver:

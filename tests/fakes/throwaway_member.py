@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from etcd_dr import boltdb
-from etcd_dr.domain.database import key_of
+from etcd_dr.domain.database import parse_record_key
 from etcd_dr.domain.etcd_version import EtcdVersion, choose_version
 from etcd_dr.errors import MemberUnreachable, RevisionUnavailable, ToolMissing
 from etcd_dr.ports.context import Cancellation
@@ -73,7 +73,7 @@ class FakeMemberHost:
             if record.key not in self.missing_keys
         ]
         self.connector = FakeEtcdConnector(cluster)
-        return RunningMember(self.connector.connect(member.endpoint), admins.administer(member.endpoint), version)
+        return RunningMember(self.connector.connect(member.endpoint), admins.connect_admin(member.endpoint), version)
 
     def _hash(self, database: Path, revision: int, compact_revision: int) -> int:
         if self.refuses_hash_at_revision:
@@ -84,6 +84,8 @@ class FakeMemberHost:
 
 def records_of(database: Path) -> list[Record]:
     return [
-        Record(int.from_bytes(name[:8]), int.from_bytes(name[9:17]), key_of(value), len(name) == 18, bytes(value))
+        Record(
+            int.from_bytes(name[:8]), int.from_bytes(name[9:17]), parse_record_key(value), len(name) == 18, bytes(value)
+        )
         for name, value in boltdb.iter_records(database, b"key")
     ]

@@ -11,11 +11,11 @@ from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.control_plane import TalosFleet
 from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin
-from etcd_dr.ports.machine import FileSink, ScratchDirectories, ScratchSpace
+from etcd_dr.ports.files import FileSink, ScratchDirectories, ScratchSpace
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.programs import MemberHost, Restorer
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.companions import CompanionOrder
+from etcd_dr.workflows.companions import CompanionRequest
 from etcd_dr.workflows.snapshots.attempt import MemberGuard
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
 from fakes.context import fake_context
@@ -44,7 +44,7 @@ class GivenToolset:
     files: FileSink = _NOT_GIVEN
     restorer: Restorer = _NOT_GIVEN
     host: MemberHost = _NOT_GIVEN
-    companions: CompanionOrder | None = None
+    companions: CompanionRequest | None = None
     key_files: KeyFiles | None = None
     login: EtcdLogin | None = None
 

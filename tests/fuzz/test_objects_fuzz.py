@@ -23,19 +23,19 @@ from hypothesis import strategies as st
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
 from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 from etcd_dr.domain.changes.change_log import MAX_PAYLOAD_BYTES, SegmentName, SegmentRecord
-from etcd_dr.domain.changes.payload import PayloadWriter, cut
+from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.object_keys import ANY_PREFIX
 from etcd_dr.domain.objects.stored import read_object
-from etcd_dr.domain.objects.wal_replay import KeyStates, follow
-from etcd_dr.domain.protobuf import Malformed, encoded_field, fields, rewritten
+from etcd_dr.domain.objects.wal_replay import KeyStates, replay_wal
+from etcd_dr.domain.protobuf import MalformedProtobuf, encode_field, iter_fields, rewrite_fields
 from etcd_dr.domain.records import canonical_json, parse_record
-from etcd_dr.domain.wal_requests import read_request
-from etcd_dr.domain.write_ahead_log import read_log_file
+from etcd_dr.domain.wal_requests import parse_wal_request
+from etcd_dr.domain.write_ahead_log import parse_wal_file
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError, SnapshotDamaged
 from etcd_dr.workflows.changes.read import read_segment
-from etcd_dr.workflows.changes.store import Recorded, store_segment
+from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
 from fakes.clock import MORNING
 from fakes.data_directory import FakeDataDirectory, opened
 from fakes.member_log import MemberLogFile, alarm, condition, delete, put, remove, revoke, txn, update
@@ -78,29 +78,29 @@ def test_bent_object_is_read_or_is_none(whole: bytes) -> None:
     """Whatever it says of itself then in a listing is Malformed at worst."""
     for each in filter(None, (read_object(KEY, value) for value in mutants(whole, 1000, b"[{"))):
         for name in ("owners", "labels", "annotations", "last_write", "is_going"):
-            with suppress(Malformed):
+            with suppress(MalformedProtobuf):
                 getattr(each, name)
-        with suppress(Malformed):
+        with suppress(MalformedProtobuf):
             str(each.identity), each.encoded()
 
 
 def test_bent_message_is_rewritten_to_a_message_or_malformed() -> None:
     for raw in mutants(VALUES["protobuf"][4:]):
         try:
-            changed = rewritten(raw, [2, 1, 11], lambda _: None)
-        except Malformed:
+            changed = rewrite_fields(raw, [2, 1, 11], lambda _: None)
+        except MalformedProtobuf:
             continue
-        list(fields(changed))
+        list(iter_fields(changed))
 
 
 @given(st.binary(max_size=80))
 def test_any_bytes_are_a_message_or_malformed(raw: bytes) -> None:
     """What is read and left alone stays to the byte."""
     try:
-        numbers = [number for number, _ in fields(raw)]
-    except Malformed:
+        numbers = [number for number, _ in iter_fields(raw)]
+    except MalformedProtobuf:
         return
-    assert rewritten(raw, [numbers[0] if numbers else 1], lambda value: value) == raw
+    assert rewrite_fields(raw, [numbers[0] if numbers else 1], lambda value: value) == raw
 
 
 PARTS = st.sampled_from(["", "registry", "services", "specs", "secrets", "a.b", "shop", "..", "\xff", "k8s", "ranges"])
@@ -109,7 +109,7 @@ PARTS = st.sampled_from(["", "registry", "services", "specs", "secrets", "a.b", 
 @given(st.lists(PARTS, max_size=7).map(lambda parts: "/".join(parts).encode("latin-1")))
 def test_any_key_has_a_place_with_a_name_or_none(key: bytes) -> None:
     """Nobody has to ask whether a place has a rest."""
-    place = ANY_PREFIX.place_of(key)
+    place = ANY_PREFIX.parse_key(key)
 
     assert place is None or (place.resource and place.rest)
     read_object(key, b"k8s:enc:aescbc:v1:key1:sealed")
@@ -121,12 +121,12 @@ def test_bent_encryption_file_is_read_or_a_mistake_of_the_configuration(tmp_path
     for content in mutants(yaml.safe_dump(yaml.safe_load(whole)).encode(), 125, b"[{"):
         (tmp_path / "enc.yaml").write_bytes(content)
         with suppress(ConfigError, DecryptionFailed):
-            read_encryption_config(tmp_path / "enc.yaml").open(KEY, VALUES["encrypted"])
+            read_encryption_config(tmp_path / "enc.yaml").decrypt(KEY, VALUES["encrypted"])
 
 
 NAMES = st.sampled_from(["providers", "aescbc", "keys", "name", "secret"])
 TREES = st.recursive(
-    st.none() | st.booleans() | st.integers(-1, 9) | st.text(max_size=4),
+    st.empty() | st.booleans() | st.integers(-1, 9) | st.text(max_size=4),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(NAMES, inner, max_size=3),
     max_leaves=12,
 )
@@ -161,8 +161,8 @@ LARGE = {
 def test_large_nonsense_is_no_object_no_key_and_no_request(data: bytes) -> None:
     """Work that grew with the square of such a size would not end within the test's time limit."""
     assert read_object(KEY, data) is None
-    assert read_request(data, 0, len(data), base=0) is None
-    assert (ANY_PREFIX.place_of(data) is not None) == data.startswith(b"/")
+    assert parse_wal_request(data, 0, len(data), base=0) is None
+    assert (ANY_PREFIX.parse_key(data) is not None) == data.startswith(b"/")
 
 
 FIRST = 4712
@@ -174,12 +174,12 @@ SLICE_BYTES = 160 << 20
 def whole_payload() -> bytes:
     """Return a put with a lease, a transaction with a deletion, and a long value."""
     writer = PayloadWriter()
-    writer.lease(77, 3600)
-    record = encoded_field(1, KEY) + encoded_field(2, 5) + encoded_field(3, FIRST) + encoded_field(4, 1)
-    deletion = encoded_field(1, 1) + encoded_field(2, encoded_field(1, KEY) + encoded_field(3, FIRST + 1))
-    writer.revision([encoded_field(2, record + encoded_field(6, 77))], received_ms=1_755_658_800_000)
-    writer.revision([encoded_field(2, record), deletion], received_ms=1_755_658_801_000)
-    writer.revision([encoded_field(2, record + encoded_field(5, b"x" * 300))], received_ms=1_755_658_801_000)
+    writer.add_lease(77, 3600)
+    record = encode_field(1, KEY) + encode_field(2, 5) + encode_field(3, FIRST) + encode_field(4, 1)
+    deletion = encode_field(1, 1) + encode_field(2, encode_field(1, KEY) + encode_field(3, FIRST + 1))
+    writer.add_revision([encode_field(2, record + encode_field(6, 77))], received_ms=1_755_658_800_000)
+    writer.add_revision([encode_field(2, record), deletion], received_ms=1_755_658_801_000)
+    writer.add_revision([encode_field(2, record + encode_field(5, b"x" * 300))], received_ms=1_755_658_801_000)
     return writer.payload()
 
 
@@ -187,7 +187,7 @@ class OneSegment(World):
     def __init__(self) -> None:
         super().__init__()
         until, encoder = MORNING + timedelta(seconds=10), EnvelopeEncoder(zstd_level=3, recipients=())
-        recorded = Recorded(FIRST, FIRST + 2, MORNING, until, 4, whole_payload(), "cdf818194e3a8c32")
+        recorded = RecordedBatch(FIRST, FIRST + 2, MORNING, until, 4, whole_payload(), "cdf818194e3a8c32")
         self.segment, _ = store_segment(self.archive, STRETCH, recorded, encoder=encoder, previous=None)
         [self.key] = self.store.keys
         self.whole = self.store.body(self.key)
@@ -201,8 +201,8 @@ class OneSegment(World):
 def test_bent_payloads_are_cut_or_malformed() -> None:
     """What comes out is hardly larger than what went in, and each place is a revision of its own."""
     for payload in mutants(whole_payload(), 3000, bytes(4)):
-        with suppress(Malformed):
-            changes = cut(payload, FIRST)
+        with suppress(MalformedProtobuf):
+            changes = parse_payload(payload, FIRST)
             pieces = list(changes.pieces)
             assert sum(map(len, pieces)) <= len(payload) + 18 * len(changes)
             assert [place[:17] for place in pieces[::2]] == sorted({place[:17] for place in pieces[::2]})
@@ -248,22 +248,29 @@ def whole_log() -> MemberLogFile:
 def test_bent_requests_are_read_or_ask_for_nothing() -> None:
     """The checksum keeps most of them away in a log; what comes through does no harm either."""
     raw = whole_log().sealed()
-    entries = [raw[max(begin, 0) : max(end, 0)] for _, begin, end in read_log_file(raw).entries]
+    entries = [raw[max(begin, 0) : max(end, 0)] for _, begin, end in parse_wal_file(raw).entries]
     for chance in map(random.Random, range(1500)):
         asked = [bent(data, chance) if chance.random() < 0.4 else data for data in entries]
-        steps = [step for data in asked if (step := read_request(data, 0, len(data), base=0)) is not None]
-        known = chance.choice(({}, {"begin": 1}, {"end": chance.randrange(12)}, {"begin": 1, "end": 9}))
+        steps = [step for data in asked if (step := parse_wal_request(data, 0, len(data), base=0)) is not None]
+        known = chance.choice(
+            (
+                {},
+                {"start_revision": 1},
+                {"end_revision": chance.randrange(12)},
+                {"start_revision": 1, "end_revision": 9},
+            )
+        )
 
-        changes = follow(steps, KeyStates({}, knows_all=chance.random() < 0.5), **known).changes
+        changes = replay_wal(steps, KeyStates({}, is_complete=chance.random() < 0.5), **known).changes
 
         assert [each.revision for each in changes] == sorted(each.revision for each in changes)
 
 
 def test_bent_files_are_read_up_to_the_damage() -> None:
     raw = whole_log().sealed(allocated=64)
-    entries = len(read_log_file(raw).entries)
+    entries = len(parse_wal_file(raw).entries)
 
-    for read in map(read_log_file, mutants(raw, 1500)):
+    for read in map(parse_wal_file, mutants(raw, 1500)):
         assert read.problem or len(read.entries) <= entries
 
 
@@ -280,4 +287,4 @@ def test_bent_directory_is_read_or_damaged(tmp_path: Path) -> None:
         with suppress(SnapshotDamaged), opened(made.path, notes=[]) as versions:
             keys = {change.key for change in versions.changes()} | set(versions.keys())
             for revision in (versions.revision, versions.compact_revision):
-                versions.at(dict.fromkeys(keys, revision))
+                versions.versions_at(dict.fromkeys(keys, revision))

@@ -9,14 +9,14 @@ from collections.abc import Callable
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 
-from etcd_dr.adapters.sshsig import SshSignature, armored, from_armor, public_half, sign
+from etcd_dr.adapters.sshsig import SshSignature, from_armor, parse_private_key_header, sign, to_armor
 from etcd_dr.domain.signatures import SignedRecord
 
 MUTANTS = 4000
 KEY = Ed25519PrivateKey.from_private_bytes(bytes(32))
 BODY, PLACE = b'{"id":"a","previous":{"id":"b"}}', "etcd-dr:prod/snapshots/a/manifest.json"
 WHOLE = sign(BODY, KEY, namespace=PLACE)
-ARMORED, PRIVATE = armored(WHOLE).encode(), b"openssh-key-v1\0" + b"\0\0\0\4none" * 5
+ARMORED, PRIVATE = to_armor(WHOLE).encode(), b"openssh-key-v1\0" + b"\0\0\0\4none" * 5
 
 
 def bent(whole: bytes, chance: random.Random) -> bytes:
@@ -36,7 +36,7 @@ def test_bent_signatures_count_for_nothing() -> None:
         blob = bent(WHOLE, random.Random(number))
         try:
             signature = SshSignature.parse(blob)
-            is_good = signature.is_of(BODY, namespace=PLACE) and bool(signature.key_text)
+            is_good = signature.is_valid_for(BODY, namespace=PLACE) and bool(signature.key_text)
         except ValueError:
             continue
         except Exception as error:
@@ -47,15 +47,17 @@ def test_bent_signatures_count_for_nothing() -> None:
 
 def test_bent_records_are_taken_apart_without_loss() -> None:
     """What is signed is told from the signature in one way only: put together again, it is the record that was read."""
-    stored = SignedRecord(BODY, WHOLE).stored()
+    stored = SignedRecord(BODY, WHOLE).to_bytes()
     for number in range(MUTANTS):
         record = bent(stored, random.Random(number))
         found = SignedRecord.of(record)
-        assert SignedRecord.of(found.stored()) == found, number
+        assert SignedRecord.of(found.to_bytes()) == found, number
         assert found.signature or found.body == record, number
 
 
-@pytest.mark.parametrize(("read", "whole"), [(from_armor, ARMORED), (public_half, PRIVATE)], ids=["signature", "key"])
+@pytest.mark.parametrize(
+    ("read", "whole"), [(from_armor, ARMORED), (parse_private_key_header, PRIVATE)], ids=["signature", "key"]
+)
 def test_nothing_but_value_errors_comes_of_an_edited_file(read: Callable[[bytes], object], whole: bytes) -> None:
     for number in range(MUTANTS):
         with contextlib.suppress(ValueError):

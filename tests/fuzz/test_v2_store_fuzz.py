@@ -8,19 +8,19 @@ import random
 import pytest
 from crc32c import crc32c
 
-from etcd_dr.domain.members.member_records import SnapshotUnreadable, read_raft_snapshot, v2_requests
-from etcd_dr.domain.protobuf import encoded_field
-from etcd_dr.domain.write_ahead_log import LogFile
+from etcd_dr.domain.members.member_records import RaftSnapshotUnreadable, read_raft_snapshot, v2_requests
+from etcd_dr.domain.protobuf import encode_field
+from etcd_dr.domain.write_ahead_log import ParsedWalFile
 from rows import rows
 
 MUTANTS = 800
 MEMBERS, USERS = {"Children": {"1": {}, "a2": {"Children": None}}}, {"Children": {"root": {}}}
 ROOTS = {"0": {"members": MEMBERS}, "1": {"skydns": {"Value": "x"}}, "2": {"users": USERS}}
 STORE = {"Root": {"Children": {name: {"Children": children} for name, children in ROOTS.items()}}}
-CONTENT = encoded_field(1, json.dumps(STORE)) + encoded_field(
-    2, encoded_field(1, b"\x08\x01\x08\x02\x10\x03") + encoded_field(2, 900) + encoded_field(3, 3)
+CONTENT = encode_field(1, json.dumps(STORE)) + encode_field(
+    2, encode_field(1, b"\x08\x01\x08\x02\x10\x03") + encode_field(2, 900) + encode_field(3, 3)
 )
-REQUEST = encoded_field(1, 5) + encoded_field(2, "PUT") + encoded_field(3, "/0/version") + encoded_field(4, "3.5.0")
+REQUEST = encode_field(1, 5) + encode_field(2, "PUT") + encode_field(3, "/0/version") + encode_field(4, "3.5.0")
 ODD = (b"", b"\xff" * 10, b"null", b"[]", b"{}", b'"', b"\x0a\x00", b"\x12\x7f")
 
 
@@ -36,7 +36,7 @@ def bent(whole: bytes, chance: random.Random) -> bytes:
 
 def sealed(content: bytes) -> bytes:
     """Return a file with the right checksum, which alone would keep every mutant away."""
-    return encoded_field(1, crc32c(content)) + encoded_field(2, content)
+    return encode_field(1, crc32c(content)) + encode_field(2, content)
 
 
 def test_bent_raft_snapshots_are_read_or_unreadable() -> None:
@@ -46,26 +46,26 @@ def test_bent_raft_snapshots_are_read_or_unreadable() -> None:
         raw = sealed(bent(CONTENT, chance)) if chance.random() < 0.8 else bent(sealed(CONTENT), chance)
         try:
             found = read_raft_snapshot(raw)
-        except SnapshotUnreadable:
+        except RaftSnapshotUnreadable:
             continue
         read += 1
-        assert all(isinstance(path, str) for path in found.users_content), number
+        assert all(isinstance(path, str) for path in found.user_paths), number
     assert 0 < read < MUTANTS
 
 
 def test_bent_requests_are_read_or_passed_over() -> None:
     for number in range(MUTANTS):
         chance = random.Random(number)
-        whole = REQUEST if chance.random() < 0.5 else encoded_field(2, REQUEST)
+        whole = REQUEST if chance.random() < 0.5 else encode_field(2, REQUEST)
         raw = bent(whole, chance)
-        found = list(v2_requests(raw, LogFile([(7, 0, len(raw))]), behind=0))
+        found = list(v2_requests(raw, ParsedWalFile([(7, 0, len(raw))]), after_index=0))
         assert all(each.index == 7 and each.method for each in found), number
 
 
 LARGE = {
-    "unclosed boxes": encoded_field(1, b'{"Root":' * 100_000),
-    "closed boxes": encoded_field(1, b'{"Root":{"Children":' * 40_000 + b"{}" + b"}}" * 40_000),
-    "a long number": encoded_field(1, b"1" * 1_000_000),
+    "unclosed boxes": encode_field(1, b'{"Root":' * 100_000),
+    "closed boxes": encode_field(1, b'{"Root":{"Children":' * 40_000 + b"{}" + b"}}" * 40_000),
+    "a long number": encode_field(1, b"1" * 1_000_000),
     "an endless number": b"\x08" + b"\xff" * 500_000,
 }
 
@@ -73,11 +73,11 @@ LARGE = {
 @rows("content", LARGE)
 def test_large_nonsense_is_unreadable(content: bytes) -> None:
     """Work that grew with the square of such a size would not end within the test's time limit."""
-    with pytest.raises(SnapshotUnreadable):
+    with pytest.raises(RaftSnapshotUnreadable):
         read_raft_snapshot(sealed(content))
 
 
 def test_voter_that_is_named_again_and_again_is_one() -> None:
-    content = encoded_field(2, encoded_field(1, b"\x08\x01" * 200_000))
+    content = encode_field(2, encode_field(1, b"\x08\x01" * 200_000))
 
     assert read_raft_snapshot(sealed(content)).raft.voters == {1}

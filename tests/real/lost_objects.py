@@ -21,19 +21,26 @@ from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.adapters.kubernetes.objects import KubernetesObjects
 from etcd_dr.boltdb import open_versions
-from etcd_dr.domain.objects.plan import Outcome, Restored
-from etcd_dr.domain.objects.wanted import Wanted
-from etcd_dr.ports.kubernetes import Document
-from etcd_dr.workflows.objects.find import ObjectDatabase, ObjectHistory, OpenValue, as_it_is, find_deleted, find_live
-from etcd_dr.workflows.objects.plan import RestoreTerms, plan_restore
-from etcd_dr.workflows.objects.restore import RestorePorts, restore_objects
+from etcd_dr.domain.objects.plan import ObjectOutcome, ObjectRestoreResult
+from etcd_dr.domain.objects.selector import ObjectSelector
+from etcd_dr.ports.kubernetes import KubernetesObject
+from etcd_dr.workflows.objects.find import (
+    DecryptValue,
+    ObjectDatabase,
+    ObjectHistory,
+    find_deleted,
+    find_live,
+    no_decryption,
+)
+from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, plan_restore
+from etcd_dr.workflows.objects.restore import ObjectRestorePorts, restore_objects
 from fakes.context import fake_context
 from fakes.etcd_section import etcd_section
 from real.etcd_command_line import etcdctl_environment
 from real.peers.kube_apiserver import KubeApiserver
 from scenarios.command_line import CommandLine
 
-Objects = Mapping[tuple[str, str], Document]
+Objects = Mapping[tuple[str, str], KubernetesObject]
 """As `shop_objects` has them."""
 
 
@@ -55,15 +62,15 @@ def administrator(server: KubeApiserver) -> Iterator[KubernetesApi]:
 
 def bring_back(
     server: KubeApiserver,
-    wanted: Wanted,
+    wanted: ObjectSelector,
     *,
     file: Path | None = None,
-    open_value: OpenValue = as_it_is,
-    terms: RestoreTerms | None = None,
+    open_value: DecryptValue = no_decryption,
+    terms: ObjectRestoreOptions | None = None,
     kubeconfig: Path | None = None,
     pause: Callable[[float], None] = lambda _: None,
     tell: Callable[[str], object] = lambda _: None,
-) -> tuple[Restored, ...]:
+) -> tuple[ObjectRestoreResult, ...]:
     """Do what `restore --before-deletion --yes` does, or `--from FILE`, without the second look and its wait."""
     with ExitStack() as opened:
         objects = KubernetesObjects(open_api(kubeconfig=kubeconfig or server.admin_kubeconfig))
@@ -74,11 +81,11 @@ def bring_back(
             etcd = GrpcEtcdConnector(etcd_section(server.etcd.endpoints, server.etcd.client_tls), clock=SystemClock())
             with etcd.history(server.etcd.endpoints[0], deadline=60) as history:
                 found = find_deleted(ObjectHistory(history), wanted)
-        plan = plan_restore(found, server=objects, terms=terms or RestoreTerms())
-        return restore_objects(plan, ports=RestorePorts(objects, pause, fake_context(clock=SystemClock()), tell))
+        plan = plan_restore(found, server=objects, options=terms or ObjectRestoreOptions())
+        return restore_objects(plan, ports=ObjectRestorePorts(objects, pause, fake_context(clock=SystemClock()), tell))
 
 
-def outcomes(results: Iterable[Restored]) -> dict[str, Outcome]:
+def outcomes(results: Iterable[ObjectRestoreResult]) -> dict[str, ObjectOutcome]:
     """Return what became of each object, by KIND/NAME."""
     return {str(each.planned.identity): each.outcome for each in results}
 
@@ -120,14 +127,14 @@ def _comparable(objects: Objects) -> dict[str, Any]:
     return found | dict(counted)
 
 
-def _maker(found: Document) -> str:
+def _maker(found: KubernetesObject) -> str:
     owners = found["metadata"].get("ownerReferences") or [{}]
     return str(
         owners[0].get("name") or found["metadata"].get("annotations", {}).get("kubernetes.io/service-account.name")
     )
 
 
-def _managers(found: Document) -> dict[str, Any]:
+def _managers(found: KubernetesObject) -> dict[str, Any]:
     """Return who set which fields, but for controllers, who write their own anew."""
     said = found["metadata"].get("managedFields") or []
     return {each["manager"]: each["fieldsV1"] for each in said if each["manager"] != "kube-controller-manager"}

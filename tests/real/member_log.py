@@ -22,7 +22,7 @@ from etcd_dr.adapters.platforms.shell import LOG_LINES
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
-from etcd_dr.domain.health.log_causes import Cause, find_cause, find_damage, find_removal, read_log
+from etcd_dr.domain.health.log_causes import Cause, analyze_log, find_cause, find_damage, find_removal
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.errors import EtcdError, MemberUnreachable
 from real.peers.local_cluster import EtcdBinaries, EtcdProcess, LocalCluster
@@ -53,7 +53,7 @@ class Reading:
 
 
 def read(member: EtcdProcess) -> Reading:
-    findings = read_log(member.log_tail(lines=LOG_LINES).splitlines())
+    findings = analyze_log(member.log_tail(lines=LOG_LINES).splitlines())
     cause = find_cause(findings)
     return Reading(
         doctor_codes(member),

@@ -18,20 +18,20 @@ from typing import Any
 from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock, SystemTokens
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.config.stores import DirectorySection, S3Section
 from etcd_dr.domain.changes.change_log import ChangeLog
-from etcd_dr.domain.changes.choosing import select_moment
+from etcd_dr.domain.changes.selection import select_restore_point
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.snapshots.selection import AtRevision
 from etcd_dr.errors import EtcdError
 from etcd_dr.ports.object_store import ObjectStore
-from etcd_dr.ports.programs import RestoreOrder
-from etcd_dr.workflows.changes.build import BuiltMoment, fetch_moment
+from etcd_dr.ports.programs import MemberRestoreRequest
+from etcd_dr.workflows.changes.build import RestorePointFile, fetch_restore_point
 from etcd_dr.workflows.changes.read import read_change_log
 from fakes.etcd_section import etcd_section
 from real.operator_process import OperatorUnderTest
@@ -47,7 +47,7 @@ def restart_on(snapshot: Path, cluster: LocalCluster) -> None:
     """Wipe the only member of a cluster, and start it under its ids on a snapshot that the stock tool restored."""
     [member] = cluster.members
     member.wipe()
-    order = RestoreOrder(
+    order = MemberRestoreRequest(
         source=snapshot,
         data_dir=member.data_dir,
         name=member.name,
@@ -69,14 +69,14 @@ def snapshots_in(directory: Path, cluster: LocalCluster) -> SnapshotRig:
     return SnapshotRig(cluster, store, directory)
 
 
-def build(rig: SnapshotRig, selector: AtRevision, **options: Any) -> BuiltMoment | None:
+def build(rig: SnapshotRig, selector: AtRevision, **options: Any) -> RestorePointFile | None:
     """Build a revision that the log covers."""
     found, file = (
-        select_moment(rig.catalogue, read_change_log(rig.archive), selector),
+        select_restore_point(rig.catalog, read_change_log(rig.archive), selector),
         rig.identity_file.parent / "x.db",
     )
-    ports = {"archive": rig.archive, "decoder": rig.decoder, "files": PartFiles(), "overwrite": True}
-    return fetch_moment(found.moment, file, **ports, **options) if found.is_exact else None
+    ports = {"archive": rig.archive, "decoder": rig.decoder, "files": AtomicFileSink(), "overwrite": True}
+    return fetch_restore_point(found.restore_point, file, **ports, **options) if found.is_exact else None
 
 
 class RecordingRig:

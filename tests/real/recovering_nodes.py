@@ -14,7 +14,7 @@ from typing import Any
 
 import pexpect
 
-from etcd_dr.adapters.processes import find_process, runs_etcd_on
+from etcd_dr.adapters.processes import etcd_data_dir_matcher, find_process
 from real.etcd_command_line import command_line
 from real.peers.local_cluster import LocalCluster
 from real.slow_machine import PATIENT
@@ -75,7 +75,7 @@ class Nodes:
         tls = cluster.client_tls
         login = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
         etcd = {"endpoints": list(cluster.endpoints), **login}
-        nodes = {"platform": "local", "local": {"root": str(cluster.describe_nodes(directory / "nodes"))}}
+        nodes = {"platform": "local", "local": {"root": str(cluster.write_node_files(directory / "nodes"))}}
         self.document: dict[str, Any] = {
             "clusters": [{"name": "prod", "store": "here", "etcd": etcd, "control_plane": nodes, "health": PATIENT}],
             "stores": [{"name": "here", "directory": {"path": str(directory / "store")}}],
@@ -150,7 +150,7 @@ class Nodes:
         return Conversation(PROGRAM[0], [*PROGRAM[1:], *words], cwd=str(self.directory), env=environment, **terminal)
 
     def is_running(self, name: str) -> bool:
-        found = find_process(runs_etcd_on(self.cluster.member(name).data_dir))
+        found = find_process(etcd_data_dir_matcher(self.cluster.member(name).data_dir))
         if found is not None:
             found.close()
         return found is not None

@@ -7,13 +7,13 @@ from pathlib import Path
 from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
-from etcd_dr.adapters.journal import DirectoryJournal, DirectoryWorkPlaces
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.ports.control_plane import ControlPlane
 from etcd_dr.workflows.journal.store import MirroredJournal, StoreJournal
-from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts
+from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
 from fakes.toolset import GivenToolset
 from real.snapshot_rig import SnapshotRig
 
@@ -39,7 +39,7 @@ def recovery_ports(rig: SnapshotRig, connector: GrpcEtcdConnector, plane: Contro
         encoder=rig.encoder,
         decoder=rig.decoder,
         restorer=EtcdutlRestorer(InstalledPrograms([rig.cluster.binaries.etcd.parent])),
-        files=PartFiles(),
+        files=AtomicFileSink(),
         scratch=rig.scratch,
         context=rig.context,
     )
@@ -48,7 +48,7 @@ def recovery_ports(rig: SnapshotRig, connector: GrpcEtcdConnector, plane: Contro
         etcd=connector,
         control_plane=plane,
         journal=MirroredJournal(DirectoryJournal(root), StoreJournal(rig.archive), rig.context),
-        work_places=DirectoryWorkPlaces(root),
+        work_places=LocalWorkDirectories(root),
         pause=CancellablePause(rig.cancellation),
-        limits=RecoveryLimits(call_deadline=CALL_SECONDS, look_again_seconds=0.1),
+        limits=RecoveryLimits(call_deadline=CALL_SECONDS, poll_interval_seconds=0.1),
     )

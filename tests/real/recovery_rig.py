@@ -21,14 +21,14 @@ from typing import Any, Self
 from etcd_dr.adapters.context import CancellablePause, CancellationSwitch, SystemClock, SystemTokens
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.platforms.local import open_local
-from etcd_dr.adapters.processes import find_process, runs_etcd_on
+from etcd_dr.adapters.processes import etcd_data_dir_matcher, find_process
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.config.stores import DirectorySection
-from etcd_dr.domain.cluster import MemberStatus, id_text
+from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, Statement
-from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, Way
-from etcd_dr.domain.recovery.journal import Facts, JournalProgress, RecoveryState
+from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict, UserDeclaration
+from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.journal import JournalProgress, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.steps import AwaitCluster
@@ -38,17 +38,17 @@ from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.journal.store import OnEntry, StoreJournal
+from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.plan import (
+    AssessmentResult,
     AssessPorts,
     PlanAuthor,
-    Survey,
     assess_cluster,
-    facts_for,
+    current_plan_facts,
     plan_recovery,
     propose_recovery,
 )
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
-from etcd_dr.workflows.recovery.work import RecoveryPorts
 from fakes.etcd_section import etcd_section
 from real.once_led import once_led
 from real.peers.local_cluster import LocalCluster, encoded
@@ -79,7 +79,7 @@ class RecoveryRig(Nodes):
         self.document["stores"][0]["directory"]["path"] += f"/{LAYOUT.prefix}"
         self.write()
         self.control = control
-        self.statements: dict[str, Statement] = {}
+        self.statements: dict[str, UserDeclaration] = {}
         self.options = DEFAULT_OPTIONS
         self.written: set[str] = set()
         self._opened = ExitStack()
@@ -136,9 +136,9 @@ class RecoveryRig(Nodes):
         """End every etcd on these nodes, whoever started it."""
         self.cluster.kill()
         for member in self.cluster.members:
-            while (found := find_process(runs_etcd_on(member.data_dir))) is not None:
+            while (found := find_process(etcd_data_dir_matcher(member.data_dir))) is not None:
                 with found:
-                    found.end(until=time.monotonic() + 20, check=lambda: None)
+                    found.terminate(until=time.monotonic() + 20, check=lambda: None)
 
     def forget_state(self) -> None:
         """Be another machine, which has only the store. That also frees 64 MB for each WAL that etcdutl allocated."""
@@ -146,7 +146,7 @@ class RecoveryRig(Nodes):
 
     # Recovering
 
-    def survey(self) -> Survey:
+    def survey(self) -> AssessmentResult:
         connector, patient = self._connector(), ObserveOptions(deadline_seconds=CALL_SECONDS)
         ports = AssessPorts(
             context=self.snapshots.context,
@@ -167,14 +167,16 @@ class RecoveryRig(Nodes):
 
     def restore_plan(self) -> Plan:
         """Return the plan that restores the newest snapshot, whatever would be advised."""
-        newest, loss = self.snapshots.catalogue.snapshots[-1], Loss(revisions=0, text="as told")
-        return self.advised_plan(Candidate(way=Way.RESTORE, target=str(newest.id), summary="restore it", loss=loss))
+        newest, loss = self.snapshots.catalog.snapshots[-1], Loss(revisions=0, text="as told")
+        return self.advised_plan(
+            Candidate(way=RecoveryMethod.RESTORE, target=str(newest.id), summary="restore it", loss=loss)
+        )
 
     def run(self, plan: Plan, *, on_entry: OnEntry = lambda entry: None) -> RecoveryOutcome:
-        return run_plan(plan, self._ports(), by=BY, facts_now=lambda: self._facts(plan), on_entry=on_entry)
+        return run_plan(plan, self._ports(), by=BY, read_facts=lambda: self._facts(plan), on_entry=on_entry)
 
     def resume(self, plan: Plan) -> RecoveryOutcome:
-        return resume_recovery(plan.recovery_id, self._ports(), by=BY, facts_now=lambda: self._facts(plan))
+        return resume_recovery(plan.recovery_id, self._ports(), by=BY, read_facts=lambda: self._facts(plan))
 
     def abort(self, plan: Plan) -> RecoveryOutcome:
         return abort_recovery(plan.recovery_id, self._ports(), by=BY)
@@ -184,7 +186,7 @@ class RecoveryRig(Nodes):
     def progress(self, plan: Plan) -> JournalProgress:
         return JournalProgress.of(StoreJournal(self.snapshots.archive).entries(plan.recovery_id))
 
-    def facts_of(self, plan: Plan, kind: str) -> list[Facts]:
+    def facts_of(self, plan: Plan, kind: str) -> list[StepFacts]:
         """Return what the steps of a kind found out."""
         return [self.progress(plan).facts[step.id] for step in plan.steps if step.kind == kind]
 
@@ -211,7 +213,9 @@ class RecoveryRig(Nodes):
         return {m.name: self.question(m.endpoint, lambda c: c.status(deadline=20.0)) for m in self.cluster.members}
 
     def ids(self) -> dict[str, tuple[str, str]]:
-        return {name: (id_text(s.cluster_id), id_text(s.member_id)) for name, s in self.statuses().items()}
+        return {
+            name: (format_etcd_id(s.cluster_id), format_etcd_id(s.member_id)) for name, s in self.statuses().items()
+        }
 
     def is_as_planned(self, plan: Plan) -> bool:
         """Whether the members have the ids that were computed beforehand, equal data, and the predicted hash."""
@@ -265,7 +269,7 @@ class RecoveryRig(Nodes):
         return recovery_ports(self.snapshots, self._connector(), self._plane(), self.directory / "state")
 
     def _facts(self, plan: Plan) -> PlanFacts:
-        return facts_for(plan, self.survey())
+        return current_plan_facts(plan, self.survey())
 
     def question(self, endpoint: str, ask: Callable[[EtcdMember], Any]) -> Any:
         with closing(self._connector().connect(endpoint)) as member:

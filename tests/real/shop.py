@@ -15,7 +15,7 @@ from contextlib import suppress
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.errors import ApiUnreachable, KubernetesError, ResourceConflict, ResourceMissing
-from etcd_dr.ports.kubernetes import Document
+from etcd_dr.ports.kubernetes import KubernetesObject
 from real.lost_objects import administrator
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.kube_controllers import takes_pods
@@ -39,7 +39,7 @@ def fill_shop(server: KubeApiserver, namespace: str = "shop") -> None:
             with suppress(ResourceConflict):
                 _create(api, manifest, namespace=None)
         wait_while(lambda: None if takes_pods(api.get, namespace, release=server.release) else "no token for pods yet")
-        made: dict[tuple[str, str], Document] = {}
+        made: dict[tuple[str, str], KubernetesObject] = {}
         for manifest in shop_manifests(namespace, release=server.release):
             for owner in manifest["metadata"].get("ownerReferences", []):
                 found = made[owner["kind"], owner["name"]]
@@ -60,12 +60,12 @@ def add_node(server: KubeApiserver) -> None:
         api.merge(f"/api/v1/nodes/{NODE}", {"spec": {"taints": None}})
 
 
-def shop_objects(server: KubeApiserver, namespace: str = "shop") -> dict[tuple[str, str], Document]:
+def shop_objects(server: KubeApiserver, namespace: str = "shop") -> dict[tuple[str, str], KubernetesObject]:
     """Return all objects of the namespace but Events, by kubectl's full name of their kind and their own name.
 
     Such as ("deployments.apps", "web") and ("configmaps", "web"); each in the version that the server prefers.
     """
-    found: dict[tuple[str, str], Document] = {}
+    found: dict[tuple[str, str], KubernetesObject] = {}
     with administrator(server) as api:
         for kind, path in _kinds(api).items():
             listed = api.get(path.format(namespace=namespace))
@@ -111,7 +111,7 @@ def _run_pods(api: KubernetesApi, namespace: str) -> str | None:
     return f"pod {pending[0]['metadata']['name']} was pending" if pending else None
 
 
-def _status(pod: Document) -> Document:
+def _status(pod: KubernetesObject) -> KubernetesObject:
     one, other, *_ = uuid.UUID(pod["metadata"]["uid"]).bytes
     address = f"198.18.{one}.{other}"  # a network for tests (RFC 2544), where nobody listens
     now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
@@ -133,7 +133,7 @@ def _status(pod: Document) -> Document:
     }
 
 
-_SETTLED: dict[str, Callable[[Document, Document], object]] = {
+_SETTLED: dict[str, Callable[[KubernetesObject, KubernetesObject], object]] = {
     "/apis/apps/v1/namespaces/{}/deployments": lambda spec, status: (
         spec["replicas"] == status.get("replicas") == status.get("updatedReplicas") == status.get("availableReplicas")
     ),
@@ -200,11 +200,11 @@ def _kinds(api: KubernetesApi) -> dict[str, str]:
     return found
 
 
-def _create(api: KubernetesApi, manifest: Document, *, namespace: str | None) -> Document:
+def _create(api: KubernetesApi, manifest: KubernetesObject, *, namespace: str | None) -> KubernetesObject:
     """Create an object, with its status where it has one, as soon as its kind is served."""
     inside = f"/namespaces/{namespace}" if namespace else ""
     path = f"{_root(manifest['apiVersion'])}{inside}/{_plural(manifest['kind'])}"
-    made: list[Document] = []
+    made: list[KubernetesObject] = []
     # A definition is served a moment after it was taken: until then there is no such path.
     wait_while(lambda: made.append(api.create(path, manifest)))
     if "status" in manifest:

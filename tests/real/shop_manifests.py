@@ -71,10 +71,10 @@ def _rights(namespace: str) -> list[Manifest]:
 def _databases() -> list[Manifest]:
     """Return custom resources, what belongs to them, and one that belongs to something built in."""
     ready = {"phase": "Ready", "endpoint": "orders.shop.example:5432"}
-    orders, catalogue = "Database/orders", "ConfigMap/catalogue"
+    orders, catalog = "Database/orders", "ConfigMap/catalogue"
     return [
         _object(_CUSTOM, "Database", "orders", finalizers=[FINALIZER], spec={"sizeGiB": 20}, status=ready),
-        _object(_CUSTOM, "Database", "search", owner=catalogue, spec={"sizeGiB": 5}, status={"phase": "Failed"}),
+        _object(_CUSTOM, "Database", "search", owner=catalog, spec={"sizeGiB": 5}, status={"phase": "Failed"}),
         _object("v1", "ConfigMap", "orders-connection", owner=orders, data={"host": "orders.shop.example"}),
         # A password that an operator made up: nobody can make it again.
         _object("v1", "Secret", "orders-password", owner=orders, controls=True, stringData={"password": "test-only"}),

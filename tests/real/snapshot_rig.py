@@ -17,24 +17,24 @@ import pyrage
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder, parse_recipients, read_identity_files
 from etcd_dr.adapters.context import CancellationSwitch, SystemClock, SystemTokens
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.config.stores import DirectorySection
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
-from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import EtcdError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.companions import CompanionOrder
+from etcd_dr.workflows.companions import CompanionRequest
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, MemberGuard, SnapshotHooks
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.snapshots.take import SnapshotOrder, SnapshotOutcome, take_snapshot
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
 from etcd_dr.workflows.transfer import FetchedSnapshot, fetch_snapshot
 from fakes.etcd_section import etcd_section
@@ -88,12 +88,16 @@ class SnapshotRig:
         self.limits = SnapshotLimits(call_deadline=15.0)  # a busy machine is no silent member
 
     def take(
-        self, *, endpoint: str | None = None, companions: CompanionOrder | None = None, hooks: SnapshotHooks = NO_HOOKS
+        self,
+        *,
+        endpoint: str | None = None,
+        companions: CompanionRequest | None = None,
+        hooks: SnapshotHooks = NO_HOOKS,
     ) -> SnapshotOutcome:
-        order = SnapshotOrder(reason="on-demand", taken_by="test", endpoint=endpoint)
+        order = TakeSnapshotRequest(reason="on-demand", taken_by="test", endpoint=endpoint)
         parts = {name: getattr(self, name) for name in ("connector", "store", "encoder", "scratch", "guard", "limits")}
         ports = GivenToolset(**parts, context=self.context, companions=companions)
-        return take_snapshot(order, ports=ports, hooks=hooks)
+        return take_snapshot(order, dependencies=ports, hooks=hooks)
 
     @property
     def context(self) -> Context:
@@ -103,18 +107,20 @@ class SnapshotRig:
     def archive(self) -> Archive:
         return Archive(self.store, self.layout, self.context)
 
-    def verify(self, snapshot: Snapshot, *, up_to: ProofLevel = ProofLevel.INTACT) -> VerifyOutcome:
+    def verify(self, snapshot: Snapshot, *, up_to: VerificationLevel = VerificationLevel.INTACT) -> VerifyOutcome:
         ports = GivenToolset(
             store=self.store, decoder=self.decoder, scratch=self.scratch, context=self.context, etcd=self.connector
         )
-        return verify_snapshot(snapshot, up_to=up_to, ports=ports)
+        return verify_snapshot(snapshot, up_to=up_to, dependencies=ports)
 
     def fetch(self, snapshot: Snapshot, destination: Path) -> FetchedSnapshot:
-        return fetch_snapshot(self.archive, snapshot.manifest, destination, decoder=self.decoder, files=PartFiles())
+        return fetch_snapshot(
+            self.archive, snapshot.manifest, destination, decoder=self.decoder, files=AtomicFileSink()
+        )
 
     @property
-    def catalogue(self) -> Catalogue:
-        return read_catalogue(self.archive)
+    def catalog(self) -> Catalog:
+        return read_catalog(self.archive)
 
     @property
     def visible(self) -> list[str]:

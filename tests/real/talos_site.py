@@ -11,9 +11,9 @@ from typing import Any
 
 import yaml
 
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import TalosObservation
-from etcd_dr.domain.health.findings.evaluation import codes_of
+from etcd_dr.domain.health.findings.evaluation import finding_codes
 from fakes.until import settled
 from real.operator_process import OperatorUnderTest
 from real.peers.talos import Machine, TalosDouble
@@ -100,7 +100,7 @@ class Site:
         found = {each["code"]: each for each in reversed(self.diagnosis["findings"]) if "same_as" not in each}
         found.pop("member.slow", None)  # which they are with this machine
         assert done.status == self.diagnosis["exit_status"]
-        assert found.keys() <= codes_of(TalosObservation, ClusterRound).keys()
+        assert found.keys() <= finding_codes(TalosObservation, ClusterCheck).keys()
         return found
 
     def finding(self, *codes: str, says: str = "") -> dict[str, Any]:

@@ -17,7 +17,7 @@ from etcd_dr import __version__
 from real.peers.local_cluster import EtcdBinaries
 from tools import archive
 from tools.container_image import shared_libraries
-from tools.movable_python import OF_GLIBC
+from tools.relocatable_python import GLIBC_LIBRARY
 
 _OWN_NAMESPACES = ("unshare", "--mount", "--net", "--pid", "--fork", "--kill-child")
 
@@ -50,7 +50,7 @@ from pathlib import Path
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
-from etcd_dr.adapters.local_cluster import LocalCluster, hasty_flags
+from etcd_dr.adapters.local_cluster import LocalCluster, ephemeral_member_flags
 from etcd_dr.config.connections import EtcdSection
 
 with socket.socket() as any_socket:
@@ -67,7 +67,7 @@ def call(*words, **options):
 
 call("version", user=65534, group=65534, extra_groups=[])
 program = InstalledPrograms([home / "etcd"]).find("etcd")[-1]
-with LocalCluster(work, etcd=program.path, flags=hasty_flags(program.version)) as cluster:
+with LocalCluster(work, etcd=program.path, flags=ephemeral_member_flags(program.version)) as cluster:
     tls, nodes = cluster.client_tls, cluster.describe_nodes(work / "nodes")
     etcd = {"endpoints": cluster.endpoints, "cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
     control_plane = {"platform": "local", "local": {"root": str(nodes)}}
@@ -125,9 +125,9 @@ def _empty_machine(root: Path, *, busybox: Path) -> Path:
         (root / name).mkdir(parents=True)
     (root / "tmp").chmod(0o1777)
     libraries = shared_libraries([Path(sys.executable)])
-    needed = {place: file for place, file in libraries.items() if OF_GLIBC.match(file.name)}
+    needed = {place: file for place, file in libraries.items() if GLIBC_LIBRARY.match(file.name)}
     [libc] = (path for path in needed.values() if path.name == "libc.so.6")
-    beside = {str(path): path for path in libc.parent.iterdir() if OF_GLIBC.match(path.name)}
+    beside = {str(path): path for path in libc.parent.iterdir() if GLIBC_LIBRARY.match(path.name)}
     for place, file in {"/bin/busybox": busybox, **needed, **beside}.items():
         copied = root / place.lstrip("/")
         copied.parent.mkdir(parents=True, exist_ok=True)

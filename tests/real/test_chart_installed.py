@@ -80,7 +80,7 @@ def test_signing_key_is_made_once_and_stays(any_site: Site, tmp_path: Path) -> N
     any_site.helm("uninstall", "etcd-dr")
     any_site.helm("install", *change)
 
-    assert parse_signing_key(base64.b64decode(first), subject="").public.startswith("ssh-ed25519 ")
+    assert parse_signing_key(base64.b64decode(first), subject="").public_key.startswith("ssh-ed25519 ")
     assert "etcd-dr keygen -y /dev/stdin" in said
     assert (second.keys(), len(set(second.values()))) == ({"signing.key", "cp1", "cp2"}, 3)
     assert (second["signing.key"], any_site.get("secret", "etcd-dr-signing")["data"]) == (first, second)

@@ -10,9 +10,9 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
+from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, FileFormat, FileKind, detect_file_kind
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.watched.file_kind import HEAD_BYTES, FileFormat, FileKind, recognise
-from etcd_dr.workflows.watched.import_file import ImportOrder, import_file
+from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 from scenarios.world import World
@@ -23,13 +23,13 @@ def there_and_back(directory: Path, file: Path) -> tuple[Snapshot, Path]:
     directory.mkdir()
     world = World(directory, now=datetime.now(UTC))
     world.encoder, world.decoder = EnvelopeEncoder(), EnvelopeDecoder()
-    imported = import_file(file, ImportOrder(taken_by="test"), world.catalogue, ports=world.ports).snapshot
+    imported = import_file(file, ImportRequest(taken_by="test"), world.catalog, dependencies=world.ports).snapshot
     return imported, world.fetch(imported, directory / "fetched.db").path
 
 
 def kind_of(path: Path) -> FileKind:
     body = path.read_bytes()
-    return recognise(head=body[:HEAD_BYTES], tail=body[-HEAD_BYTES:], size_bytes=len(body))
+    return detect_file_kind(head=body[:HEAD_BYTES], tail=body[-HEAD_BYTES:], size_bytes=len(body))
 
 
 @pytest.mark.every_etcd
@@ -50,7 +50,7 @@ def test_files_of_a_member_are_recognised_imported_and_restored(
     stock_tools.etcdutl("snapshot", "restore", fetched, "--data-dir", tmp_path / "restored")
 
     ours, theirs = raw.manifest.database, stock_tools.snapshot_status(fetched)
-    assert (raw.is_proven, raw.manifest.labels["import.trailer"], ours.live_keys) == (True, "appended", 20)
+    assert (raw.is_verified, raw.manifest.labels["import.trailer"], ours.live_keys) == (True, "appended", 20)
     assert (theirs["hash"], theirs["revision"], ours.revision) == (ours.status_hash, revision, revision)
     assert unpacked.read_bytes() == saved
     assert (full.manifest.source.platform, len(full.manifest.topology)) == ("etcd-backup-restore", 1)

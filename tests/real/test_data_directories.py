@@ -12,7 +12,7 @@ import pytest
 
 from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.workflows.objects.wal_history import LogVersions, open_log
+from etcd_dr.workflows.objects.wal_history import WalHistory, open_wal
 from fakes.data_directory import opened
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import EtcdGateway, LocalCluster, encoded
@@ -54,18 +54,18 @@ def as_written(changes: Iterator[KeyVersion]) -> Written:
 
 
 @contextmanager
-def later_half(directory: Path) -> Iterator[LogVersions]:
+def later_half(directory: Path) -> Iterator[WalHistory]:
     """Lend what is known when etcd has deleted the first files: it does so after 320 MB, which takes too long."""
     database = directory / "member" / "snap" / "db"
     status = boltdb.examine(database).status
     assert status is not None
     with (
-        open_log(directory / "member" / "wal", stop=lambda: None) as log,
+        open_wal(directory / "member" / "wal", stop=lambda: None) as log,
         boltdb.open_versions(database) as versions,
     ):
         del log.steps[: len(log.steps) // 2]
-        log.first, log.is_whole = log.steps[0][0], False
-        yield LogVersions(log, versions, applied=status.consistent_index or 0)
+        log.first, log.is_complete = log.steps[0][0], False
+        yield WalHistory(log, versions, applied=status.consistent_index or 0)
 
 
 @pytest.mark.quick
@@ -89,7 +89,10 @@ def test_compacted_versions_are_still_in_the_log(
         assert as_written(versions.changes()) == written
         key, revision = next(pair for pair, value in written.items() if value is None)
         last = max(each for each_key, each in written if each_key == key and each < revision)
-        assert (versions.at({key: revision - 1})[key].value, versions.at({key: revision})) == (written[key, last], {})
+        assert (versions.versions_at({key: revision - 1})[key].value, versions.versions_at({key: revision})) == (
+            written[key, last],
+            {},
+        )
         alive = {*versions.keys(), b"/last"}
 
     copy = shutil.copytree(directory, tmp_path / "copy")
@@ -99,9 +102,9 @@ def test_compacted_versions_are_still_in_the_log(
 
     snapshot, restored = stock_tools.save_snapshot(cluster, tmp_path / "db"), tmp_path / "restored"
     stock_tools.etcdutl("snapshot", "restore", snapshot, "--data-dir", restored)
-    with opened(restored) as versions, open_log(restored / "member" / "wal", stop=lambda: None) as log:
+    with opened(restored) as versions, open_wal(restored / "member" / "wal", stop=lambda: None) as log:
         assert (as_written(versions.changes()), set(versions.keys())) == ({(b"/late", late): b"1"}, alive)
-        assert (log.first, log.is_whole) == (1, False)
+        assert (log.first, log.is_complete) == (1, False)
 
     cluster.stop()
     with later_half(directory) as versions:

@@ -19,8 +19,8 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.etcd_settings import READ_CONFIG
 from etcd_dr.adapters.platforms.data_directory import DataDirectory
 from etcd_dr.adapters.platforms.node import ShellNode
-from etcd_dr.adapters.platforms.shell import LocalShell, Visit
-from etcd_dr.domain.nodes.etcd import Launch, MissingDisk
+from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
+from etcd_dr.domain.nodes.etcd import LaunchConfig, MissingDisk
 from etcd_dr.errors import NodeDenied, NodeFault
 from fakes.bolt_file import BoltFile, Content
 from real.peers.control_planes import Plane
@@ -37,17 +37,17 @@ LISTED: Content = {b"key": {}, b"meta": {}, b"members": {b"a1": b'{"id":161,"pee
 class FarShell(LocalShell):
     """This machine's shell, used as a far one: data is streamed to it."""
 
-    is_here = False
+    can_copy_locally = False
 
     def __init__(self, *program: str) -> None:
-        super().__init__("cp1", place="here", cancellation=CancellationSwitch(), program=program)
+        super().__init__("cp1", location="here", cancellation=CancellationSwitch(), program=program)
 
     def directory(self, *places: Path) -> DataDirectory:
         """Return the data directory at the first place, with its WAL at the second."""
-        return DataDirectory(Visit.begin(self, deadline=120, recovery_id="r1"), *map(str, places))
+        return DataDirectory(NodeSession.start(self, deadline=120, recovery_id="r1"), *map(str, places))
 
     def stopped_node(self, data_dir: Path, **more: Any) -> ShellNode:
-        launch = Launch("m1", str(data_dir), peer_urls=(), client_urls=(), **more)
+        launch = LaunchConfig("m1", str(data_dir), peer_urls=(), client_urls=(), **more)
         calls = {"launch": lambda: (launch, ""), "runs": bool, "start": lambda joins: None, "restore_launch": bool}
         return ShellNode(self, lambda visit: SimpleNamespace(visit=visit, **calls))  # type: ignore[arg-type]  # enough
 
@@ -97,9 +97,9 @@ def test_data_goes_aside_and_comes_back(shell: FarShell, etcd: Path, built: Path
     directory = shell.directory(_data(etcd))
 
     assert directory.set_aside() == f"{etcd}.etcd-dr-r1"
-    directory.put(built)
-    placed, seen = (etcd / DB).read_text(), directory.look(is_running=True)
-    directory.put_back()
+    directory.install(built)
+    placed, seen = (etcd / DB).read_text(), directory.inspect(is_running=True)
+    directory.revert()
 
     assert (placed, (etcd / DB).read_text(), Path(f"{etcd}.etcd-dr-r1-abandoned", DB).read_text()) == (
         "new",
@@ -124,9 +124,9 @@ def test_recovery_of_an_earlier_release_is_ended(
 
     if goes_on:
         directory.set_aside()
-        directory.put(built)
+        directory.install(built)
         assert (etcd / DB).read_text() == "new"
-    directory.put_back()
+    directory.revert()
 
     assert [(etcd / file).read_text() for file in (DB, "wal/0.wal", "etcd.yaml")] == ["old", "old", "name: m1\n"]
     assert not aside.exists()
@@ -143,7 +143,7 @@ def test_label_is_that_of_the_directory_that_was_set_aside(etcd: Path, built: Pa
         pytest.skip("labels cannot be set here")
 
     directory.set_aside()
-    directory.put(built)
+    directory.install(built)
 
     assert {os.getxattr(path, "security.selinux") for path in (etcd, etcd / DB, wal / "0.wal")} == {label}
 
@@ -154,12 +154,12 @@ def test_wal_directory_apart_goes_with_its_data(shell: FarShell, etcd: Path, bui
     directory = shell.directory(_data(etcd, wal=wal), wal)
 
     directory.set_aside()
-    directory.put(built)
-    directory.put(built)
+    directory.install(built)
+    directory.install(built)
 
     assert (wal / "0.wal").read_text() == "new"
     assert not (etcd / "member" / "wal").exists()
-    assert (directory.put_back(), directory.put_back()) == (True, False)
+    assert (directory.revert(), directory.revert()) == (True, False)
     assert [Path(each, "0.wal").read_text() for each in (wal, f"{wal}.etcd-dr-r1-abandoned")] == ["old", "new"]
 
 
@@ -182,7 +182,7 @@ def test_link_stays_and_what_it_points_to_is_renamed(shell: FarShell, etcd: Path
     directory = shell.directory(etcd)
 
     assert directory.set_aside() == str(etcd.parent / "disk" / "data.etcd-dr-r1")
-    directory.put(built)
+    directory.install(built)
 
     assert (etcd.is_symlink(), (etcd / DB).read_text()) == (True, "new")
 
@@ -195,11 +195,11 @@ def test_mount_point_keeps_its_name(etcd: Path, built: Path) -> None:
     directory = FarShell(*mounting(f'mount --bind "{disk}" "{etcd}"')).directory(etcd)
 
     assert directory.set_aside() == aside
-    directory.put(built)
+    directory.install(built)
 
     assert ((disk / DB).read_text(), directory.set_aside()) == ("new", aside)
-    assert directory.look(is_running=True).data.set_aside == (aside,)
-    assert (directory.put_back(), (disk / DB).read_text()) == (True, "old")
+    assert directory.inspect(is_running=True).data.set_aside == (aside,)
+    assert (directory.revert(), (disk / DB).read_text()) == (True, "old")
     assert sorted(path.name for path in disk.iterdir()) == ["lost+found", "member", "member.etcd-dr-r1-abandoned"]
 
 
@@ -209,7 +209,7 @@ def test_directory_that_cannot_be_renamed_is_said_before_anything_is_touched(etc
     node = FarShell(*mounting(f'mount --bind "{wal}" "{wal}"')).stopped_node(_data(etcd, wal=wal), wal_dir=str(wal))
 
     with pytest.raises(NodeFault, match="is a mount point"):
-        node.room(deadline=60)
+        node.free_disk_bytes(deadline=60)
 
 
 def test_config_file_is_changed_to_join_and_comes_back(shell: FarShell, etcd: Path) -> None:
@@ -223,7 +223,7 @@ def test_config_file_is_changed_to_join_and_comes_back(shell: FarShell, etcd: Pa
         node.start_etcd(recovery_id="r1", joins={"m1": ["http://a:2380"]}, deadline=60)
     changed, mode = config.read_text(), config.stat().st_mode & 0o777
     for _ in range(2):
-        node.restore_launch(recovery_id="r1", deadline=60)
+        node.restore_launch_settings(recovery_id="r1", deadline=60)
 
     assert "initial-cluster-state: existing" in changed
     assert "discovery" not in changed
@@ -236,7 +236,7 @@ def test_disk_that_is_full_is_said_with_the_bytes_needed_and_free(etcd: Path, bu
     directory = FarShell(*mounting(f'mount -t tmpfs -o size=8m tmpfs "{etcd}"')).directory(etcd / "data")
 
     with pytest.raises(NodeFault, match="not enough disk space") as raised:
-        directory.put(built)
+        directory.install(built)
 
     assert raised.value.context["reason"] == "disk-full"
     assert raised.value.context["needed_bytes"] > raised.value.context["free_bytes"]  # type: ignore[operator]
@@ -250,7 +250,7 @@ def test_directory_that_may_not_be_looked_into_is_not_empty(etcd: Path) -> None:
     nobody = FarShell("setpriv", "--reuid=65534", "--regid=65534", "--clear-groups", "sh")
 
     with pytest.raises(NodeDenied):
-        nobody.directory(etcd).look(is_running=True)
+        nobody.directory(etcd).inspect(is_running=True)
 
 
 @pytest.mark.parametrize("began_anew", [False, True])
@@ -263,10 +263,10 @@ def test_what_lies_below_a_mount_point_says_nothing_of_its_disk(etcd: Path, bega
     if began_anew:
         _begin(etcd, LISTED, WAL)
 
-    seen = shell.directory(etcd).look(is_running=False)
+    seen = shell.directory(etcd).inspect(is_running=False)
 
     assert (seen.data, seen.disk, seen.missing_disk) == (None, None, MissingDisk(str(etcd), str(etcd)))
-    assert shell.stopped_node(etcd).room(deadline=60) is None
+    assert shell.stopped_node(etcd).free_disk_bytes(deadline=60) is None
 
 
 @pytest.mark.every_etcd
@@ -281,7 +281,7 @@ def test_files_tell_what_etcd_said_while_it_ran_and_zeros_at_their_heads_are_dam
         status = gateway.call("/v3/maintenance/status", {})
     node.stop_etcd(recovery_id="r1", deadline=60)
 
-    data = node.look(deadline=60).data
+    data = node.inspect(deadline=60).data
 
     said = [int(status["header"][name]) for name in ("cluster_id", "member_id", "revision")]
     assert [data.cluster_id, data.member_id, data.peek.revision, data.damage] == [*said, ""]
@@ -291,7 +291,7 @@ def test_files_tell_what_etcd_said_while_it_ran_and_zeros_at_their_heads_are_dam
         with (member.data_dir / file).open("r+b", buffering=0) as opened:
             head = os.pread(opened.fileno(), 8192, 0)
             opened.write(bytes(8192))
-            damage = node.look(deadline=60).data.damage
+            damage = node.inspect(deadline=60).data.damage
             os.pwrite(opened.fileno(), head, 0)
         assert f"cannot read the {word}" in damage
 
@@ -314,7 +314,7 @@ def test_first_start_that_was_cut_off_leaves_no_data(
     """Whatever may have been written counts as data."""
     _begin(etcd, content, wal)
 
-    data = shell.directory(etcd).look(is_running=False).data
+    data = shell.directory(etcd).inspect(is_running=False).data
 
     assert (data.is_unused, bool(data.damage)) == (is_unused, is_damaged)
 
@@ -327,8 +327,8 @@ def test_deleted_database_is_that_of_its_own_container(shell: FarShell, tmp_path
 
     def held(path: Path) -> tuple[bool, bool]:
         directory = shell.directory(path)
-        data = directory.look_at_deleted(directory.look(is_running=True).data, keeps_alive=True)
-        return data.is_held_open, data.ends_soon
+        data = directory.inspect_deleted_files(directory.inspect(is_running=True).data, keeps_alive=True)
+        return data.has_deleted_open_files, data.will_exit_soon
 
     with _container(paths[0]), _container(paths[1]):
         for path in paths:
@@ -361,9 +361,9 @@ def test_local_install_copies_the_data_if_hard_links_fail(tmp_path: Path, etcd: 
     cp.write_text(f'#!/bin/sh\n[ "$1" != -al ] && exec {shutil.which("cp")} "$@"\n')
     cp.chmod(0o755)
     shell = FarShell("env", f"PATH={cp.parent}:{os.environ['PATH']}", "sh")
-    shell.is_here = True
+    shell.can_copy_locally = True
 
-    shell.directory(etcd).put(built)
+    shell.directory(etcd).install(built)
 
     assert (etcd / DB).read_text() == "new"
     assert not (etcd / DB).samefile(built / DB)

@@ -99,9 +99,9 @@ class TestUsers:
         assert reader.read(linearizable=True, deadline=SECONDS) > 0
         with pytest.raises(AccessDenied):
             reader.count_keys(deadline=SECONDS)
-        with recorder.follow(cluster.endpoints[0], since=None, deadline=SECONDS) as feed:
-            assert feed.opened.revision > 0
-            assert feed.position(deadline=SECONDS).cluster_id == feed.opened.cluster_id
+        with recorder.open_feed(cluster.endpoints[0], since=None, deadline=SECONDS) as feed:
+            assert feed.initial_position.revision > 0
+            assert feed.position(deadline=SECONDS).cluster_id == feed.initial_position.cluster_id
 
     def test_stale_token_is_renewed(self, cluster: LocalCluster, connect: Connect, stock_tools: StockTools) -> None:
         """etcd forgets simple tokens in a restart, and a change of roles makes older ones invalid."""

@@ -62,7 +62,7 @@ def test_evidence_of_a_node_in_trouble(node: NodeOfFiles) -> None:
     assert seen.is_running is False
     assert abs(seen.clock.offset_seconds) <= seen.clock.resolution_seconds + 0.5
     assert seen.hostname
-    assert seen.holders == {2379: "older-etcd"}
+    assert seen.programs_by_port == {2379: "older-etcd"}
 
 
 def test_certificates_are_read_and_keys_are_not(node: NodeOfFiles) -> None:
@@ -99,7 +99,7 @@ def test_manifest_that_was_moved_is_found_beside(node: NodeOfFiles) -> None:
 
     seen = node.examine()
 
-    assert seen.elsewhere == (str(away),)
+    assert seen.misplaced_manifests == (str(away),)
     assert seen.manifests.value == ()
     assert seen.etcd is None
 
@@ -186,6 +186,6 @@ def test_what_was_said_before_a_silence_is_kept(tmp_path: Path) -> None:
     seen = node.examine(deadline=10.0)
 
     assert seen.failure is not None
-    assert seen.silent_at == "hostname"
+    assert seen.failed_section == "hostname"
     assert seen.clock is not None
-    assert not seen.manifests.was_asked
+    assert not seen.manifests.was_attempted

@@ -19,9 +19,9 @@ from etcd_dr.adapters.programs import free_ports
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.report import HealthReport, MemberRole
 from etcd_dr.domain.members.quorum import QuorumVerdict
+from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import hint_commands
-from etcd_dr.paste import Paste
-from etcd_dr.workflows.health.check_health import HealthWatch
+from etcd_dr.workflows.health.check_health import HealthMonitor
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from fakes.balancer import Balancer
 from fakes.etcd_section import etcd_section
@@ -40,12 +40,12 @@ FormCluster = Callable[..., LocalCluster]
 ONE_SILENT = {"quorum.no_tolerance", "member.unreachable"}
 
 
-def watch(cluster: LocalCluster, *endpoints: str, asks_unconfigured: bool = True) -> HealthWatch:
+def watch(cluster: LocalCluster, *endpoints: str, asks_unconfigured: bool = True) -> HealthMonitor:
     """Return a watch over a local cluster as the operator would have it."""
     access, clock = etcd_section(endpoints or cluster.endpoints, cluster.client_tls), SystemClock()
     ports = GrpcEtcdConnector(access, clock=clock), HttpMemberProbe(access, clock=clock)
-    observer = ClusterObserver(*ports, clock=clock, options=ObserveOptions(asks_unconfigured=asks_unconfigured))
-    return HealthWatch(cluster="local", observer=observer, events=RecordingEvents())
+    observer = ClusterObserver(*ports, clock=clock, options=ObserveOptions(probe_unconfigured=asks_unconfigured))
+    return HealthMonitor(cluster="local", observer=observer, events=RecordingEvents())
 
 
 def serious(report: HealthReport) -> set[str]:
@@ -65,28 +65,28 @@ def test_three_members_stand_still_die_and_return(fresh_cluster: FormCluster) ->
     cluster = fresh_cluster()
     (_, second, third), subject = cluster.members, watch(cluster)
 
-    sound = until(watch(cluster, cluster.endpoints[0]).round, lambda r: r.quorum.tolerance == 1)
+    sound = until(watch(cluster, cluster.endpoints[0]).run_round, lambda r: r.quorum.tolerance == 1)
     assert (sound.quorum.verdict, sound.quorum.voters) == (QuorumVerdict.HELD, 3)
-    sound = until(subject.round, lambda r: not serious(r))
+    sound = until(subject.run_round, lambda r: not serious(r))
     assert sorted(m.role for m in sound.members) == [MemberRole.FOLLOWER, MemberRole.FOLLOWER, MemberRole.LEADER]
     assert all(m.db_quota_bytes for m in sound.members)
     assert {c.role.value for c in sound.certificates} == {"server", "peer", "client", "ca"}
 
     third.pause()
-    paused = until(subject.round, lambda r: r.quorum.tolerance == 0 and len(r.by_code("member.unreachable")) == 1)
+    paused = until(subject.run_round, lambda r: r.quorum.tolerance == 0 and len(r.by_code("member.unreachable")) == 1)
     assert (paused.by_code("member.unreachable")[0].member, silences(paused)) == ("m3", {"etcd.timeout"})
 
     third.kill()
     second.kill()
-    lost = until(subject.round, lambda r: serious(r) >= {"quorum.lost", "leader.none", "member.unreachable"})
+    lost = until(subject.run_round, lambda r: serious(r) >= {"quorum.lost", "leader.none", "member.unreachable"})
     assert lost.exit_status == 2
 
     second.start()
-    back = until(subject.round, lambda r: serious(r) == ONE_SILENT)
+    back = until(subject.run_round, lambda r: serious(r) == ONE_SILENT)
     assert (back.quorum.verdict, silences(back)) == (QuorumVerdict.HELD_WITHOUT_TOLERANCE, {"etcd.unreachable"})
 
     cluster.kill()
-    gone = watch(cluster).round()
+    gone = watch(cluster).run_round()
     assert (gone.quorum.verdict, gone.exit_status) == (QuorumVerdict.CANNOT_TELL, 3)
 
 
@@ -96,15 +96,16 @@ def test_member_dies_behind_a_balancer_and_comes_back_empty_as_a_cluster_of_its_
     lost = cluster.member("m2")
     with Balancer(*(member.settings.client_port for member in cluster.members)) as balancer:
         subject = watch(cluster, f"https://{balancer.address}", asks_unconfigured=False)
-        assert subject.round().by_code("endpoint.balanced")
+        assert subject.run_round().by_code("endpoint.balanced")
         lost.wipe()
-        assert all(any(member.answers for member in subject.round().members) for _ in range(6))
+        assert all(any(member.is_reachable for member in subject.run_round().members) for _ in range(6))
 
     lost.settings = replace(lost.settings, initial_cluster={lost.name: lost.settings.peer_url}, cluster_token="another")
     lost.start()
 
     report = until(
-        watch(cluster).round, lambda r: serious(r) >= {"cluster.several_ids", "endpoint.foreign", "quorum.no_tolerance"}
+        watch(cluster).run_round,
+        lambda r: serious(r) >= {"cluster.several_ids", "endpoint.foreign", "quorum.no_tolerance"},
     )
     assert report.by_code("endpoint.foreign")[0].member == lost.endpoint
 
@@ -117,9 +118,9 @@ def test_full_database_raises_its_alarm_and_the_pasted_commands_make_room_that_l
     with cluster.gateway() as gateway:
         while has_room(gateway, b"/same", value):
             pass
-        full = until(watch(cluster).round, lambda r: serious(r) >= {"alarm.nospace", "db.near_quota"})
+        full = until(watch(cluster).run_round, lambda r: serious(r) >= {"alarm.nospace", "db.near_quota"})
         alarm, options = full.by_code("alarm.nospace")[0], f"--cacert={tls.ca} --cert={tls.certificate} --key={tls.key}"
-        pasted = hint_commands(Paste(etcdctl=options).completed(alarm.next_step))
+        pasted = hint_commands(HintCompleter(etcdctl_flags=options).complete(alarm.next_step))
 
         environment = {"PATH": f"{stock_tools.binaries.etcdctl.parent}:/usr/bin:/bin", "ETCDCTL_API": "3"}
         for command in pasted[1:]:
@@ -134,10 +135,10 @@ def test_learner_does_not_vote_and_a_voter_that_never_started_raises_what_is_nee
     cluster = fresh_cluster(flags=("--strict-reconfig-check=false",))
     cluster.add_learner()
 
-    learning = until(watch(cluster).round, lambda r: r.by_code("member.learner") and r.quorum.voters)
+    learning = until(watch(cluster).run_round, lambda r: r.by_code("member.learner") and r.quorum.voters)
     with cluster.gateway() as gateway:
         gateway.call("/v3/cluster/member/add", {"peerURLs": [f"https://127.0.0.1:{free_ports(1)[0]}"]})
-    waiting = until(watch(cluster).round, lambda r: r.by_code("member.never_started") and r.quorum.tolerance == 0)
+    waiting = until(watch(cluster).run_round, lambda r: r.by_code("member.never_started") and r.quorum.tolerance == 0)
 
     assert ([f.member for f in learning.by_code("member.learner")], learning.quorum.voters) == (["learner"], 3)
     assert "access.denied" not in serious(learning)
@@ -154,7 +155,7 @@ def test_pages_are_found_where_the_members_process_says(fresh_cluster: FormClust
     member.settings = replace(member.settings, flags=(*member.settings.flags, *urls))
     member.start()
 
-    report = until(watch(cluster).round, lambda r: r.members[0].answers and r.quorum.verdict.is_held)
+    report = until(watch(cluster).run_round, lambda r: r.members[0].is_reachable and r.quorum.verdict.has_quorum)
 
     assert report.members[0].db_quota_bytes
     assert report.members[0].certificate_not_after
@@ -170,7 +171,7 @@ def test_certificates_that_end_are_told_by_their_role_also_where_nobody_answers_
     def ending(role: str, *, days: float, code: str = "certificate.expired") -> HealthReport:
         issue = partial(cluster.authority.issue, role, serves=role != "client")
         issue(valid_from=now - timedelta(days=300), valid_until=now + timedelta(days=days))
-        report = until(watch(cluster).round, lambda r: r.by_code(code) and silences(r) <= {"etcd.tls"})
+        report = until(watch(cluster).run_round, lambda r: r.by_code(code) and silences(r) <= {"etcd.tls"})
         issue()
         assert [(f.severity, f.evidence["role"]) for f in report.by_code(code)] == [(Severity.CRITICAL, role)]
         return report

@@ -14,7 +14,7 @@ import pytest
 
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.sweep import sweep_uploads
 from fakes.context import fake_context
 from fakes.signers import Person
@@ -276,9 +276,9 @@ def test_versions_are_listed_across_pages(bucket: Bucket) -> None:
     events.register("provide-client-params.s3.ListObjectVersions", lambda params, **_: params.update(MaxKeys=2))
 
     with closing(archive.store):
-        catalogue = read_catalogue(archive)
+        catalog = read_catalog(archive)
 
-    assert [snapshot.snapshot_id for snapshot in catalogue.hidden] == snapshot_ids
+    assert [snapshot.snapshot_id for snapshot in catalog.hidden] == snapshot_ids
 
 
 @pytest.mark.parametrize(("is_locked", "expected"), [(False, 0), (True, 1)])
@@ -293,7 +293,7 @@ def test_intact_bucket_costs_at_most_one_version_listing(bucket: Bucket, is_lock
     archive.store._client.meta.events.register("before-call.s3", lambda model, **_: requests.append(model.name))
 
     with closing(archive.store):
-        read_catalogue(archive)
+        read_catalog(archive)
 
     assert (requests.count("GetBucketVersioning"), requests.count("ListObjectVersions")) == (1, expected)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.kubernetes.login import open_api
-from etcd_dr.workflows.watched.import_file import newest_time_in
+from etcd_dr.workflows.external_backups.import_file import newest_time_in
 from real.peers.etcd_tools import StockTools
 from real.peers.kube_apiserver import KubeApiserver
 

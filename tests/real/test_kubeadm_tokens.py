@@ -20,7 +20,7 @@ from real.kubeadm.disasters import lose_data
 from real.kubeadm.machines import wait_for
 from real.peers.local_cluster import EtcdBinaries
 from tools.container_image import pack_programs
-from tools.kubeadm import Kit
+from tools.kubeadm import KubeadmAssets
 from tools.node_disk import REGISTRY
 
 pytestmark = [pytest.mark.matrix, pytest.mark.timeout(1800)]
@@ -46,7 +46,7 @@ _ROBOT = {
 class RebuiltNode:
     """One node, a service account with a token in a Secret, and our command on the machine beside it."""
 
-    def __init__(self, cluster: KubeadmCluster, kit: Kit, etcd: Path) -> None:
+    def __init__(self, cluster: KubeadmCluster, kit: KubeadmAssets, etcd: Path) -> None:
         self.cluster, self.machine, self._etcd = cluster, cluster.machines["cp1"], etcd
         self.directory = cluster.network.directory / "kit"
         (self.directory / "store").mkdir(parents=True)
@@ -139,7 +139,7 @@ class RebuiltNode:
 
 
 def test_pod_talks_to_the_api_with_its_old_token(
-    kubeadm_cluster: Callable[[int], KubeadmCluster], kubeadm_kit: Kit, kube_etcd: EtcdBinaries
+    kubeadm_cluster: Callable[[int], KubeadmCluster], kubeadm_kit: KubeadmAssets, kube_etcd: EtcdBinaries
 ) -> None:
     """The plan tells that the key is another one, and how the old one comes back."""
     node = RebuiltNode(kubeadm_cluster(1), kubeadm_kit, kube_etcd.etcd.parent)

@@ -42,7 +42,7 @@ def test_database_and_api_tell_the_same(fresh_kube_apiserver: Callable[[], KubeA
     left = find_expectations(plain, cluster="prod", login=None, context=fake_context()).left
     access = ApiAccess(server.url, server.admin_kubeconfig.read_bytes())
     with contextlib.closing(open_api_server(access)) as asked:
-        by_api = asked.closed_webhooks(deadline=20)
+        by_api = asked.unavailable_webhooks(deadline=20)
 
     assert left is not None
     assert left.addresses == (LEFT.decode(),)  # the server's own has a lease

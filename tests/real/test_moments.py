@@ -26,9 +26,9 @@ from etcd_dr.domain.changes.payload import PayloadWriter
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.snapshots.selection import AtRevision
 from etcd_dr.errors import Cancelled
-from etcd_dr.workflows.changes.build import KeptHistory
+from etcd_dr.workflows.changes.build import HistoryRetention
 from etcd_dr.workflows.changes.compare import ChangeDigests
-from etcd_dr.workflows.changes.store import Recorded, store_segment
+from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
 from etcd_dr.workflows.snapshots.attempt import SnapshotHooks
 from real.peers.load_writer import LoadWriter
 from real.peers.local_cluster import EtcdGateway, LocalCluster, encoded
@@ -67,9 +67,9 @@ def grant_leases(gateway: EtcdGateway, count: int) -> dict[int, int]:
 def payload_of(events: dict[int, list[bytes]], leases: dict[int, int], *, at: datetime) -> PayloadWriter:
     writer = PayloadWriter()
     for lease, seconds in leases.items():
-        writer.lease(lease, seconds)
+        writer.add_lease(lease, seconds)
     for each in events.values():
-        writer.revision(each, received_ms=int(at.timestamp() * 1000))
+        writer.add_revision(each, received_ms=int(at.timestamp() * 1000))
     return writer
 
 
@@ -134,7 +134,7 @@ class RecordedCluster:
             until = min(self.revision, first + self._random.randrange(5, 60))
             begin = max(manifest.database.revision + 1, first - self._random.randrange(10))
             writer = payload_of({each: events[each] for each in range(begin, until + 1)}, leases, at=at + SECOND)
-            piece = Recorded(
+            piece = RecordedBatch(
                 begin, until, at, at + SECOND, writer.changes, writer.payload(), manifest.source.cluster_id
             )
             store_segment(self.rig.archive, self.base.id, piece, encoder=self.rig.encoder, previous=None)
@@ -186,7 +186,7 @@ def test_what_was_superseded_long_ago_is_left_out(fresh_cluster: FreshCluster, t
     world = RecordedCluster(fresh_cluster(size=1), tmp_path, seed=64, points=3)
     whole = build(world.rig, AtRevision(world.revision)).path.rename(tmp_path / "whole.db")
 
-    built = build(world.rig, AtRevision(world.revision), history=KeptHistory(2 * SECOND, least_bytes=0))
+    built = build(world.rig, AtRevision(world.revision), history=HistoryRetention(2 * SECOND, min_compacted_bytes=0))
 
     hashed = boltdb.hash_kv(built.path)
     assert built.size_bytes < whole.stat().st_size
@@ -208,7 +208,7 @@ def test_each_snapshot_proves_the_log_that_leads_to_it(fresh_cluster: FreshClust
     cluster = fresh_cluster(size=1)
     rig, digests = snapshots_in(tmp_path, cluster), ChangeDigests(tmp_path)
     base = rig.take().snapshot
-    digests.begin(base.id, after=(after := base.manifest.database.revision))
+    digests.reset(base.id, after=(after := base.manifest.database.revision))
 
     with watched(rig, {}) as up_to:
         for agrees in (True, True, False):
@@ -220,7 +220,7 @@ def test_each_snapshot_proves_the_log_that_leads_to_it(fresh_cluster: FreshClust
             new = {revision: events for revision, events in up_to(last).items() if revision > after}
             if not agrees:
                 [events for events in new.values() if len(events) > 1][-1].pop()
-            digests.take_in(payload_of(new, {}, at=base.taken_at).payload(), after + 1)
+            digests.add_payload(payload_of(new, {}, at=base.taken_at).payload(), after + 1)
 
             compared, after = rig.take(hooks=SnapshotHooks(changes=digests)).snapshot.manifest.changes, last
 

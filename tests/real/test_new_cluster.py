@@ -98,7 +98,7 @@ def test_command_that_was_printed_still_brings_the_data_back(
     member.wipe()
     if not has_its_id:  # as after an earlier recovery, which gave the cluster that was lost an id of its own
         member.settings = replace(member.settings, cluster_token="its-first-one")
-        cluster.describe_nodes(tmp_path / "nodes")
+        cluster.write_node_files(tmp_path / "nodes")
     member.start()
     member.wait_until_healthy()
 

@@ -19,14 +19,14 @@ import pytest
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.objects import KubernetesObjects
-from etcd_dr.domain.objects.holds import what_holds
-from etcd_dr.domain.objects.plan import ObjectAction, Outcome, Planned, Restored
-from etcd_dr.domain.objects.rules import Word
-from etcd_dr.domain.objects.wanted import Wanted, parse_names
+from etcd_dr.domain.objects.blockers import diagnose_stuck_deletion
+from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome, ObjectRestoreResult, PlannedObject
+from etcd_dr.domain.objects.rules import RestoreApproval
+from etcd_dr.domain.objects.selector import ObjectSelector, parse_names
 from etcd_dr.errors import ResourceMissing
-from etcd_dr.ports.kubernetes import Document
-from etcd_dr.workflows.objects.plan import RestoreTerms
-from etcd_dr.workflows.objects.restore import RestorePorts, restore_objects
+from etcd_dr.ports.kubernetes import KubernetesObject
+from etcd_dr.workflows.objects.plan import ObjectRestoreOptions
+from etcd_dr.workflows.objects.restore import ObjectRestorePorts, restore_objects
 from fakes.context import fake_context
 from fakes.objects import document, entry, read
 from real.lost_objects import Objects, administrator, bring_back, command_for, outcomes, unlike
@@ -107,9 +107,9 @@ def test_a_snapshot_of_an_older_release_fills_a_newer_cluster(
     add_node(newer)
     outside = ("pv/shop-media", "pv/shop-data-store-0", "priorityclass/shop", "storageclass/shop")
 
-    results = bring_back(newer, Wanted(names=parse_names(["namespace/shop", *outside])), file=file)
+    results = bring_back(newer, ObjectSelector(names=parse_names(["namespace/shop", *outside])), file=file)
 
-    assert set(outcomes(results).values()) <= {Outcome.CREATED, Outcome.EXISTS}, results
+    assert set(outcomes(results).values()) <= {ObjectOutcome.CREATED, ObjectOutcome.EXISTS}, results
     settle(newer)
     after = shop_objects(newer)
     assert history(after) == history(before)
@@ -150,16 +150,19 @@ def test_a_deleted_definition_comes_back_with_all_its_resources(
     )
     assert ([each["needs"] for each in whole.document["left_out"]], allowed.document["left_out"]) == (["run-again"], [])
 
-    wanted, terms = Wanted(names=parse_names([f"crd/{name}"])), RestoreTerms(allowed=frozenset({Word.RUN_AGAIN}))
+    wanted, terms = (
+        ObjectSelector(names=parse_names([f"crd/{name}"])),
+        ObjectRestoreOptions(allowed=frozenset({RestoreApproval.RUN_AGAIN})),
+    )
     nobody = kube_cluster.service_account_kubeconfig(namespace, "default")
     assert bring_back(kube_cluster, wanted, terms=terms, kubeconfig=nobody) == ()  # so no resource is waited for
     made = outcomes(bring_back(kube_cluster, wanted, terms=terms))
-    assert made == dict.fromkeys((f"customresourcedefinition/{name}", "database/orders"), Outcome.CREATED)
+    assert made == dict.fromkeys((f"customresourcedefinition/{name}", "database/orders"), ObjectOutcome.CREATED)
     live = api.get(f"{databases}/orders")
     assert (live["spec"], live["status"]) == ({"sizeGiB": 20, "replicas": 1}, {"phase": "Succeeded"})
 
 
-def guard(client_config: Document) -> Document:
+def guard(client_config: KubernetesObject) -> KubernetesObject:
     """Return a webhook configuration for ConfigMaps with a label, which refuses them while nobody answers."""
     rule = {"apiGroups": [""], "apiVersions": ["v1"], "resources": ["configmaps"], "operations": ["CREATE"]}
     webhook = {"name": "guard.shop.example", "clientConfig": client_config, "rules": [rule], "failurePolicy": "Fail"}
@@ -194,13 +197,13 @@ def test_a_namespace_that_is_still_going_takes_its_webhook_along_and_both_come_b
         api.create(f"{hooks}/validatingwebhookconfigurations", guard(client_config))
         api.delete(inside)
 
-        results = bring_back(kube_cluster, Wanted(namespaces=(namespace,)), pause=let_go, tell=told.append)
+        results = bring_back(kube_cluster, ObjectSelector(namespaces=(namespace,)), pause=let_go, tell=told.append)
 
         api.delete(f"{hooks}/validatingwebhookconfigurations/guard")
     assert api.get(f"{inside}/configmaps/prices")["data"] == {"currency": "EUR"}
     assert api.get(f"{inside}/services/web")["spec"] == addresses
-    assert (outcomes(results)["configmap/prices"], "prices" in asked) == (Outcome.CREATED, True)
-    assert {Outcome.CREATED, Outcome.EXISTS} >= set(outcomes(results).values())
+    assert (outcomes(results)["configmap/prices"], "prices" in asked) == (ObjectOutcome.CREATED, True)
+    assert {ObjectOutcome.CREATED, ObjectOutcome.EXISTS} >= set(outcomes(results).values())
     assert "still terminating" in told[0]
     assert any("failed calling webhook" in each for each in told)
 
@@ -221,10 +224,10 @@ def test_a_stopped_restore_goes_on(kube_cluster: KubeApiserver, api: KubernetesA
         said = restore.stderr.read()
     made = [api.get(f"{path}/{name}") for name in ("one", "other")]
     api.merge(f"{path}/held", {"metadata": {"finalizers": None}})
-    again = bring_back(kube_cluster, Wanted(namespaces=(namespace,)))
+    again = bring_back(kube_cluster, ObjectSelector(namespaces=(namespace,)))
 
     assert (restore.returncode, "shop.example/audit" in waits) == (130, True), said
-    assert outcomes(again) == {"configmap/held": Outcome.CREATED}
+    assert outcomes(again) == {"configmap/held": ObjectOutcome.CREATED}
     assert [api.get(f"{path}/{name}") for name in ("one", "other")] == made
 
 
@@ -234,11 +237,11 @@ def test_what_the_server_refuses_is_known_by_its_words(kube_cluster: KubeApiserv
     services = f"/api/v1/namespaces/{namespace}/services"
     wait_while(lambda: None if takes_pods(api.get, namespace, release=kube_cluster.release) else "no token yet")
 
-    def create(what: str, spec: Document, *, takes_new_addresses: bool = False) -> Restored:
+    def create(what: str, spec: KubernetesObject, *, takes_new_addresses: bool = False) -> ObjectRestoreResult:
         said = document(what, namespace=namespace, uid=str(uuid4()), spec=spec)
         found = read(entry(what, namespace=namespace)[0], json.dumps(said).encode())
-        planned = Planned(found, ObjectAction.CREATE, takes_new_addresses=takes_new_addresses)
-        ports = RestorePorts(KubernetesObjects(api), lambda _: None, fake_context(clock=SystemClock()))
+        planned = PlannedObject(found, ObjectAction.CREATE, allows_new_addresses=takes_new_addresses)
+        ports = ObjectRestorePorts(KubernetesObjects(api), lambda _: None, fake_context(clock=SystemClock()))
         return restore_objects([planned], ports=ports)[0]
 
     local = {"type": "LoadBalancer", "externalTrafficPolicy": "Local", "ports": [{"port": 80}]}
@@ -250,31 +253,44 @@ def test_what_the_server_refuses_is_known_by_its_words(kube_cluster: KubeApiserv
         "node-port-out-of-range": {"type": "NodePort", "ports": [{"port": 80, "nodePort": 20000}]},
     }.items():
         refused = create(f"Service/{name}", spec)
-        assert (refused.outcome, refused.needs, name in str(api.get(services))) == ("failed", Word.NEW_ADDRESSES, False)
-        assert create(f"Service/{name}", spec, takes_new_addresses=True).outcome is Outcome.CREATED
+        assert (refused.outcome, refused.required_approval, name in str(api.get(services))) == (
+            "failed",
+            RestoreApproval.NEW_ADDRESSES,
+            False,
+        )
+        assert create(f"Service/{name}", spec, takes_new_addresses=True).outcome is ObjectOutcome.CREATED
 
     own = {"clusterIP": first["spec"]["clusterIP"], "ports": [{"port": 80}]}
     there = create("Service/first", own, takes_new_addresses=True)
     pod = create("Pod", {"containers": [{"name": "web", "image": "web"}], "priorityClassName": "nowhere"})
-    assert (there.outcome, there.uid) == (Outcome.EXISTS, first["metadata"]["uid"])
-    assert (pod.outcome, "no PriorityClass with name nowhere was found" in pod.detail) == (Outcome.FAILED, True)
+    assert (there.outcome, there.uid) == (ObjectOutcome.EXISTS, first["metadata"]["uid"])
+    assert (pod.outcome, "no PriorityClass with name nowhere was found" in pod.detail) == (ObjectOutcome.FAILED, True)
 
 
 def test_namespace_names_the_dead_api_and_finalizer_that_hold_it(
     kube_cluster: KubeApiserver, api: KubernetesApi
 ) -> None:
     """By the conditions that the namespace controller writes."""
-    name, namespaces = kube_cluster.make_namespace("held"), KubernetesObjects(api).resources().of_kind("", "Namespace")
+    name, namespaces = kube_cluster.make_namespace("held"), KubernetesObjects(api).resources().for_kind("", "Namespace")
     services, place = "/apis/apiregistration.k8s.io/v1/apiservices", f"/api/v1/namespaces/{name}"
-    dead: Document = {"group": "metrics.k8s.io", "version": "v1beta1", "groupPriorityMinimum": 1, "versionPriority": 1}
+    dead: KubernetesObject = {
+        "group": "metrics.k8s.io",
+        "version": "v1beta1",
+        "groupPriorityMinimum": 1,
+        "versionPriority": 1,
+    }
     dead |= {"insecureSkipTLSVerify": True, "service": {"name": "gone", "namespace": "kube-system"}}
     api.create(services, {"metadata": {"name": "v1beta1.metrics.k8s.io"}, "spec": dead})
     try:
         api.create(f"{place}/configmaps", {"metadata": {"name": "a", "finalizers": ["shop.example/audit"]}})
         api.delete(place)
-        wait_while(lambda: None if "shop.example/audit" in what_holds(api.get(place), namespaces).cause else "not yet")
+        wait_while(
+            lambda: (
+                None if "shop.example/audit" in diagnose_stuck_deletion(api.get(place), namespaces).cause else "not yet"
+            )
+        )
 
-        way_on = what_holds(api.get(place), namespaces).way_on
+        way_on = diagnose_stuck_deletion(api.get(place), namespaces).next_step
         assert "kubectl delete apiservice v1beta1.metrics.k8s.io" in way_on
         assert f"kubectl get configmaps -n {name}" in way_on
     finally:

@@ -17,14 +17,14 @@ import pytest
 import yaml
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
-from etcd_dr.domain.objects.plan import Outcome
-from etcd_dr.domain.objects.rules import Word
-from etcd_dr.domain.objects.wanted import Wanted, parse_names
-from etcd_dr.domain.yaml_text import yaml_text
+from etcd_dr.domain.objects.plan import ObjectOutcome
+from etcd_dr.domain.objects.rules import RestoreApproval
+from etcd_dr.domain.objects.selector import ObjectSelector, parse_names
+from etcd_dr.domain.yaml_text import dump_yaml
 from etcd_dr.errors import ApiDenied, ResourceMissing
-from etcd_dr.ports.kubernetes import Document
-from etcd_dr.wiring import value_opener
-from etcd_dr.workflows.objects.plan import RestoreTerms
+from etcd_dr.ports.kubernetes import KubernetesObject
+from etcd_dr.wiring import load_value_decryptor
+from etcd_dr.workflows.objects.plan import ObjectRestoreOptions
 from fakes.objects import document, owner
 from real.lost_objects import administrator, bring_back, command_for, outcomes
 from real.peers.kube_apiserver import KubeApiserver
@@ -48,13 +48,13 @@ class Shop:
         group = GROUPS.get(what.partition("/")[0])
         return f"{f'/apis/{group}' if group else '/api'}/v1/namespaces/{self.namespace}/{what}"
 
-    def make(self, what: str, **fields: object) -> Document:
+    def make(self, what: str, **fields: object) -> KubernetesObject:
         kind, _, name = what.partition("/")
         with suppress(ResourceMissing):
             self.api.delete(self.path(what))
         return self.api.create(self.path(kind), {"metadata": {"name": name, "labels": {"app": name}}, **fields})
 
-    def get(self, what: str) -> Document:
+    def get(self, what: str) -> KubernetesObject:
         return self.api.get(self.path(what))
 
     def edit(self, what: str, **fields: object) -> None:
@@ -66,7 +66,7 @@ class Shop:
     def say(self, words: str, *more: object) -> Done:
         return self.cli("objects", *words.split(), *more, "-n", self.namespace, "--from", self.file)
 
-    def ask(self, words: str, *more: object) -> Document:
+    def ask(self, words: str, *more: object) -> KubernetesObject:
         done = self.say(words, *more, "-o", "json")
         assert done.status == 0, done.err
         return done.document
@@ -104,7 +104,7 @@ def changed(shop: Shop) -> Shop:
     return shop
 
 
-def told(objects: list[Document], field: str) -> str:
+def told(objects: list[KubernetesObject], field: str) -> str:
     return ", ".join(sorted(f"{each['kind']}/{each['name']} {each[field]}" for each in objects))
 
 
@@ -164,7 +164,7 @@ def test_only_the_rights_of_a_kubeconfig_count(changed: Shop, tmp_path: Path) ->
     content = yaml.safe_load(changed.server.admin_kubeconfig.read_text())
     admin, file = content["users"][0]["user"], tmp_path / "person.kubeconfig"
 
-    def restore(user: Document, words: str = "") -> Done:
+    def restore(user: KubernetesObject, words: str = "") -> Done:
         content["users"][0]["user"] = user
         file.write_text(yaml.safe_dump(content))
         return changed.say(f"restore configmap/web --yes -o json {words} --kubeconfig", file)
@@ -214,15 +214,15 @@ def test_what_cannot_be_changed_in_place_is_made_anew_where_a_person_allows_it(s
 
     then, _, now = make_all("view", headless="one"), shop.save(), make_all("edit", headless="other")
     names = ("rolebinding/web", "secret/fixed", "service/one", "service/other")
-    wanted = Wanted(names=parse_names(names), namespaces=(shop.namespace,))
+    wanted = ObjectSelector(names=parse_names(names), namespaces=(shop.namespace,))
     restore = partial(bring_back, shop.server, wanted, file=shop.file)
 
-    assert (restore(terms=RestoreTerms(named=wanted)), states()) == ((), now)
-    done = restore(terms=RestoreTerms(named=wanted, allowed=frozenset({Word.REPLACE})))
-    assert (outcomes(done), states()) == (dict.fromkeys(names, Outcome.CREATED), then)
+    assert (restore(terms=ObjectRestoreOptions(selection=wanted)), states()) == ((), now)
+    done = restore(terms=ObjectRestoreOptions(selection=wanted, allowed=frozenset({RestoreApproval.REPLACE})))
+    assert (outcomes(done), states()) == (dict.fromkeys(names, ObjectOutcome.CREATED), then)
 
 
-def admitted(create: Callable[[], Document]) -> Document:
+def admitted(create: Callable[[], KubernetesObject]) -> KubernetesObject:
     """Create what has a new PriorityClass: the server's admission hears of that a moment later."""
     ends = time.monotonic() + 60
     while time.monotonic() < ends:
@@ -272,7 +272,7 @@ def test_kubectl_reads_every_text_as_it_was(stock_program: Callable[[str], Path]
     texts = [*PIECES, *("".join(chance.choices(PIECES, k=chance.randint(2, 6))) for _ in range(600))]
     data, notes = {f"k{place}": text for place, text in enumerate(texts)}, {text: text for text in texts}
     words = [stock_program("kubectl"), "label", "--local", "-f", "-", "a=b", "-o", "json"]
-    written = yaml_text(document("ConfigMap", annotations=notes, data=data)).encode()
+    written = dump_yaml(document("ConfigMap", annotations=notes, data=data)).encode()
 
     said = json.loads(subprocess.run(words, input=written, capture_output=True, check=True).stdout)
 
@@ -312,12 +312,14 @@ def test_encrypted_objects_come_back_with_the_api_servers_own_keys(
         opened = sealed.ask("restore --yes --encryption-config", keys, *SEALED)
 
         assert [fields.items() <= sealed.get(path).items() for path, fields in paths.items()] == [True] * 3
-    moved = bring_back(shop.server, Wanted((sealed.namespace,)), file=sealed.file, open_value=value_opener(keys))
+    moved = bring_back(
+        shop.server, ObjectSelector((sealed.namespace,)), file=sealed.file, open_value=load_value_decryptor(keys)
+    )
     namespace, shop.namespace = f"namespace/{sealed.namespace}", sealed.namespace
 
     ways = {f"{each['kind'].lower()}/{each['name']}": each["encrypted"] for each in listed["objects"]}
     assert ways == {namespace: None, "secret/far": "kms vault", **{w: " ".join(SEALED[w][:2]) for w in SEALED}}
     assert {each["action"] for each in closed["plan"]} == {"refused"}
     assert [each["outcome"] for each in opened["results"]] == ["put-back"] * 3
-    assert outcomes(moved) == dict.fromkeys((namespace, *SEALED), Outcome.CREATED)
+    assert outcomes(moved) == dict.fromkeys((namespace, *SEALED), ObjectOutcome.CREATED)
     assert shop.get("secrets/payment")["data"] == {"key": "dGhlbg=="}

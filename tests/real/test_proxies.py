@@ -61,7 +61,7 @@ def test_pinned_request_reaches_its_member_through_the_gateway(
 
     with TcpGateway(tmp_path, etcd_binaries, shared_cluster) as gateway:
         for _ in range(3):
-            with closing(connector_for(gateway.url, shared_cluster).administer(gateway.url)) as admin:
+            with closing(connector_for(gateway.url, shared_cluster).connect_admin(gateway.url)) as admin:
                 admin.pin(member_ids(shared_cluster)[1])
                 admin.defragment(deadline=SECONDS)
 
@@ -74,7 +74,7 @@ def test_reconnection_does_not_send_the_request_to_another_member(shared_cluster
 
     with Balancer(first_port, *[other_port] * 200) as balancer:
         url = f"https://{balancer.address}"
-        with closing(connector_for(url, shared_cluster).administer(url)) as admin:
+        with closing(connector_for(url, shared_cluster).connect_admin(url)) as admin:
             admin.pin(member_ids(shared_cluster)[0])
             admin.count_keys(deadline=SECONDS)
             balancer.cut()

@@ -119,7 +119,7 @@ def test_a_large_deletion_and_a_wrong_clock_do_no_harm(fresh_cluster: FreshClust
         stored_at = datetime.now(UTC)
     operator.stop()
 
-    assert right_again_at - timedelta(seconds=1) <= rig.log.newest.came_by(last) <= stored_at
+    assert right_again_at - timedelta(seconds=1) <= rig.log.newest.received_by(last) <= stored_at
 
 
 def test_a_compaction_and_a_restore_each_begin_a_new_log(fresh_cluster: FreshCluster, tmp_path: Path) -> None:

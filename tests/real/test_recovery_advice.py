@@ -17,8 +17,8 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.programs import free_ports
-from etcd_dr.domain.recovery.assessment import Statement
-from etcd_dr.domain.recovery.candidate import PlanOptions, Way
+from etcd_dr.domain.recovery.assessment import UserDeclaration
+from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.errors import HandsNeeded, NothingPossible
 from etcd_dr.hints import hint
@@ -39,7 +39,7 @@ class Disasters(RecoveryRig):
         assert self.run(plan).state is RecoveryState.FINISHED
         self.statements.clear()
         promised, lost = plan.chosen.loss, self.lost_keys()
-        if plan.way is Way.REPAIR or promised.label.startswith(
+        if plan.method is RecoveryMethod.REPAIR or promised.label.startswith(
             ("none", "possibly the most recent writes", "any data that exists only on", "only the conflicting data")
         ):
             assert (lost, promised.revisions or 0) == (0, 0)
@@ -47,10 +47,14 @@ class Disasters(RecoveryRig):
             lower_bound = re.search(r"at least (\d+) revision", promised.text)
             assert 0 < (int(lower_bound[1]) if lower_bound else 1) <= lost, promised.text
             assert promised.revisions is None or promised.revisions >= lost, promised.text
-        return f"{plan.way} {plan.chosen.target}" if plan.way in (Way.REPLACE, Way.REBUILD) else plan.way
+        return (
+            f"{plan.method} {plan.chosen.target}"
+            if plan.method in (RecoveryMethod.REPLACE, RecoveryMethod.REBUILD)
+            else plan.method
+        )
 
     def is_advised(self, way: str) -> None:
-        assert self.advised_plan().way == way
+        assert self.advised_plan().method == way
 
     def is_refused(self, because: str | None = None) -> str:
         with pytest.raises(NothingPossible) as raised:
@@ -60,7 +64,7 @@ class Disasters(RecoveryRig):
         return text
 
     def ask(self, way: str, member: str) -> None:
-        self.options = PlanOptions(way=Way(way), member=member)
+        self.options = PlanOptions(method=RecoveryMethod(way), member=member)
 
     def start(self, *names: str) -> None:
         for name in names:
@@ -79,7 +83,7 @@ class Disasters(RecoveryRig):
         learner = self.cluster.add_learner(name)
         if votes:
             change_member(self.cluster, "promote", learner)
-        self.cluster.describe_nodes(self.directory / "nodes")
+        self.cluster.write_node_files(self.directory / "nodes")
 
     def remove(self, name: str) -> None:
         change_member(self.cluster, "remove", self.cluster.member(name))
@@ -98,7 +102,7 @@ class Disasters(RecoveryRig):
         (nodes / name).rename(nodes / by)
         self.change_command(by, lambda words: [word.replace(f":{dead.peer_port}", f":{port}") for word in words])
         self.change_command(by, lambda words: [word.replace(f"--name={name}", f"--name={by}") for word in words])
-        self.statements[name] = Statement.LOST
+        self.statements[name] = UserDeclaration.LOST
 
     def delete(self, pattern: str, *names: str) -> None:
         """Delete files; a running etcd whose directories are gone as well ends within 30 s."""
@@ -262,7 +266,7 @@ def test_forced_new_cluster_is_never_started(fresh_cluster: FreshCluster, tmp_pa
             rig.run(plan)
         rig.change_command("m3", lambda words: words[:-1])
 
-        assert (plan.way, rig.resume(plan).state) == (Way.REPAIR, RecoveryState.FINISHED)
+        assert (plan.method, rig.resume(plan).state) == (RecoveryMethod.REPAIR, RecoveryState.FINISHED)
         assert (rig.lost_keys(), rig.is_running("m3"), rig.cluster.member("m1").pid) == (0, True, process)
 
 
@@ -274,7 +278,7 @@ def test_nospace_is_repaired_without_losing_a_key(fresh_cluster: FreshCluster, t
         while has_room(gateway, b"/registry/large", b"x" * 500_000):
             pass
 
-        assert rig.follow_advice() == Way.REPAIR
+        assert rig.follow_advice() == RecoveryMethod.REPAIR
         assert not rig.settled().alarms
         assert rig.fill(1) > 0
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from kubernetes.client import AppsV1Api
 
-from etcd_dr.cli.recovery.wizard import agree_on_plan
+from etcd_dr.cli.recovery.wizard import plan_interactively
 from fakes.statefulset import SetDocuments
 from real.peers.kube_apiserver import KubeApiserver
 from scenarios.command_line import CommandLine
@@ -32,7 +32,7 @@ def test_prompt_appears_only_if_the_statefulset_is_not_held(
     statefulset = {"metadata": {"name": "etcd"}, "spec": documents.spec}
     AppsV1Api(server.client()).create_namespaced_stateful_set(namespace, statefulset)
     # The assessment after the prompt needs a kubelet.
-    monkeypatch.setattr(f"etcd_dr.cli.recovery.run.{agree_on_plan.__name__}", lambda *_: None)
+    monkeypatch.setattr(f"etcd_dr.cli.recovery.run.{plan_interactively.__name__}", lambda *_: None)
     flags = ("--statefulset", f"{namespace}/etcd", "--pods-kubeconfig", server.admin_kubeconfig)
 
     result = CommandLine(tmp_path)("recover", "run", *flags, "--state-dir", tmp_path / "state", stdin="no\n")

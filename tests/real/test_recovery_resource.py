@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi, need_recovery_rights
+from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi, require_recovery_permissions
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.errors import ApiDenied
 from fakes.until import until
@@ -67,6 +67,6 @@ def test_person_corrects_approves_and_resumes_with_kubectl(site: KubeSite, tmp_p
 
 def test_everyday_account_is_told_how_it_gets_the_rights_of_a_recovery(site: KubeSite) -> None:
     with pytest.raises(ApiDenied) as denied:
-        need_recovery_rights(StatefulSetApi(site.account, "etcd"))
+        require_recovery_permissions(StatefulSetApi(site.account, "etcd"))
 
     assert "recovery.bind=true" in denied.value.next_step

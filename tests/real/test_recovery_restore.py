@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.processes import find_process, runs_etcd_on
-from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.recovery.candidate import PlanOptions, Way
+from etcd_dr.adapters.processes import etcd_data_dir_matcher, find_process
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.journal import RecoveryState
 from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.errors import EtcdError, StepFailed
@@ -44,7 +44,7 @@ def test_three_members_come_back_from_a_snapshot_and_can_be_lost_again(rig: Reco
 
     outcome = rig.run(plan)
 
-    assert (plan.way, plan.chosen.target) == (Way.RESTORE, str(snapshot.id))
+    assert (plan.method, plan.chosen.target) == (RecoveryMethod.RESTORE, str(snapshot.id))
     assert rig.is_as_planned(plan)
     assert (rig.lost_keys(), outcome.lag) == (5, 0)
     assert {facts["hash"] for facts in rig.facts_of(plan, "build-data")} == {outcome.report.verification["hash"]}
@@ -55,7 +55,7 @@ def test_three_members_come_back_from_a_snapshot_and_can_be_lost_again(rig: Reco
         assert (int(answer["compact_revision"]) > lost_at, answer["canceled"]) == (True, True)
 
     second = bend(rig, "end_all; wipe m1 m2 m3").advised_plan()
-    assert (second.way, second.chosen.target) == (Way.RESTORE, outcome.report.snapshot["snapshot_id"])
+    assert (second.method, second.chosen.target) == (RecoveryMethod.RESTORE, outcome.report.snapshot["snapshot_id"])
     assert second.source is not None
     assert (second.source.revision or 0) > 1_000_000
 
@@ -93,7 +93,7 @@ def test_running_survivor_is_rebuilt_from_with_everything_it_had_applied(rig: Re
 
     report = rig.run(plan).report
 
-    assert (plan.way, plan.chosen.target) == (Way.REBUILD, "m1")
+    assert (plan.method, plan.chosen.target) == (RecoveryMethod.REBUILD, "m1")
     assert rig.is_as_planned(plan)
     assert (rig.lost_keys(), report.real_loss_revisions) == (0, None)
     assert rig.facts_of(plan, "fetch-survivor")[0]["equals_live_hash"] is True
@@ -116,7 +116,11 @@ def test_stopped_survivor_is_read_from_its_node_and_again_after_new_data_took_it
     rig.forget_state()
     rig.resume(plan)
 
-    assert (plan.way, plan.chosen.target, plan.source and plan.source.revision) == (Way.REBUILD, "m1", seen)
+    assert (plan.method, plan.chosen.target, plan.source and plan.source.revision) == (
+        RecoveryMethod.REBUILD,
+        "m1",
+        seen,
+    )
     assert rig.is_as_planned(plan)
     assert rig.lost_keys() == 0
 
@@ -145,17 +149,19 @@ def test_wiped_member_is_replaced_while_the_others_serve(rig: RecoveryRig, tmp_p
     plan = rig.advised_plan()
 
     def end_it() -> None:
-        if (process := find_process(runs_etcd_on(rig.data_dir("m2")))) is not None:
+        if (process := find_process(etcd_data_dir_matcher(rig.data_dir("m2")))) is not None:
             with process:
                 while has_caught_up and process.is_running and applied_revision(members[1]) < revision:
                     time.sleep(0.02)
-                process.end(until=time.monotonic() + 20, check=lambda: None)
+                process.terminate(until=time.monotonic() + 20, check=lambda: None)
 
     outcome = rig.run(plan, on_entry=when_done("start-etcd", end_it))
 
-    assert (plan.way, plan.chosen.target, outcome.state) == (Way.REPLACE, "m2", RecoveryState.FINISHED)
+    assert (plan.method, plan.chosen.target, outcome.state) == (RecoveryMethod.REPLACE, "m2", RecoveryState.FINISHED)
     assert sorted(member.name for member in rig.settled().voters) == ["m1", "m2", "m3"]
     assert rig.lost_keys() == 0
     cluster_id, ids = expected_ids({m.name: (m.settings.peer_url,) for m in members}, members[0].settings.cluster_token)
-    assert before == {name: (id_text(cluster_id), id_text(member_id)) for name, member_id in ids.items()}
-    assert {name: now[0] for name, now in rig.ids().items() if now != before[name]} == {"m2": id_text(cluster_id)}
+    assert before == {name: (format_etcd_id(cluster_id), format_etcd_id(member_id)) for name, member_id in ids.items()}
+    assert {name: now[0] for name, now in rig.ids().items() if now != before[name]} == {
+        "m2": format_etcd_id(cluster_id)
+    }

@@ -71,7 +71,7 @@ class NodeWithTokens:
     def end(self) -> None:
         """End what a recovery started."""
         while (found := find_process(lambda words: words == tuple(self.server.command))) is not None:
-            found.end(until=time.monotonic() + 20)
+            found.terminate(until=time.monotonic() + 20)
             found.close()
         self.server.etcd.kill()
 

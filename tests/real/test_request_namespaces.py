@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
-from etcd_dr.domain.operator.requests import recorded
-from fakes.catalogue import snapshot
+from etcd_dr.domain.operator.requests import snapshot_record_status
+from fakes.catalog import snapshot
 from real.kube_site import KubeSite, make_site
 from real.peers.kube_apiserver import KubeApiserver
 
@@ -40,7 +40,7 @@ def test_record_of_a_stored_snapshot_does_not_keep_the_default_status(site: Kube
     stored = snapshot("2026-08-20 03:00")
     requests = KubernetesRequestApi(site.account, now=lambda: stored.taken_at, holder="test")
 
-    requests.put_record("prod", str(stored.id), recorded(stored, store="main"))
+    requests.put_record("prod", str(stored.id), snapshot_record_status(stored, store="main"))
 
     [record] = site.admin.get(site.path("etcdsnapshots"))["items"]
     assert record["status"]["phase"] == "Completed"

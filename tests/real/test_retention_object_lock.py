@@ -9,10 +9,10 @@ from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import commit_snapshot
 from etcd_dr.workflows.snapshots.retention import apply_retention
-from fakes.catalogue import moment, snapshot
+from fakes.catalog import moment, snapshot
 from fakes.context import fake_context
 from real.peers.weed import WeedS3
 from real.store_settings import open_bucket, s3_section
@@ -24,7 +24,7 @@ BODY = b"x" * 1000
 def put_snapshot(archive: Archive, day: str) -> Snapshot:
     made = snapshot(day, plain=BODY)
     archive.store.put(LAYOUT.data(made.id), BODY, if_absent=True)
-    return commit_snapshot(archive, made.manifest, made.proofs)
+    return commit_snapshot(archive, made.manifest, made.verifications)
 
 
 def test_locked_snapshots_survive_whole_and_a_free_one_leaves_no_version(
@@ -42,12 +42,12 @@ def test_locked_snapshots_survive_whole_and_a_free_one_leaves_no_version(
         client.put_object_legal_hold(Bucket=bucket, Key=LAYOUT.data(held.id), LegalHold={"Status": "ON"})
         others = {each.key: each.size_bytes for each in store.list(LAYOUT.snapshots) if str(free.id) not in each.key}
 
-        outcome = apply_retention(archive, read_catalogue(archive), policy=RetentionPolicy(keep_last=1))
+        outcome = apply_retention(archive, read_catalog(archive), policy=RetentionPolicy(keep_last=1))
 
-        found = read_catalogue(Archive(store, LAYOUT, fake_context()))
+        found = read_catalog(Archive(store, LAYOUT, fake_context()))
         assert {each.key: each.size_bytes for each in store.list(LAYOUT.snapshots)} == others
     assert [each.manifest for each in found.snapshots] == [locked.manifest, held.manifest, newest.manifest]
-    assert [spared.snapshot_id for spared in outcome.refused] == [locked.id, held.id]
-    assert outcome.refused[0].lock.until > moment("2026-08-20")
+    assert [spared.snapshot_id for spared in outcome.locked] == [locked.id, held.id]
+    assert outcome.locked[0].lock.until > moment("2026-08-20")
     assert ([decision.id for decision in outcome.removed], outcome.freed_bytes >= len(BODY)) == ([free.id], True)
     assert not client.list_object_versions(Bucket=bucket, Prefix=LAYOUT.folder(free.id)).get("Versions")

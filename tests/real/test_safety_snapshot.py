@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from etcd_dr.domain.recovery.candidate import PlanOptions, Way
+from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
 from real.recovery_rig import RecoveryRig
 from scenarios.recovery_world import when_done
 
@@ -18,21 +18,21 @@ def emptied(fresh_cluster, tmp_path):
         rig.wipe("m1")
         rig.cluster.member("m1").start()
         rig.fill(5)
-        rig.options = PlanOptions(way=Way.RESTORE, roll_back=True)
+        rig.options = PlanOptions(method=RecoveryMethod.RESTORE, roll_back=True)
         yield rig
 
 
 def test_safety_snapshot_is_marked_and_at_warns_before_it_selects_it(emptied, tmp_path):
-    good = emptied.snapshots.catalogue.newest
+    good = emptied.snapshots.catalog.newest
     default_sources = []
 
     def after_snapshot():
-        default_sources.append(emptied.snapshots.catalogue.newest_proven)
+        default_sources.append(emptied.snapshots.catalog.newest_verified)
         time.sleep(1)  # snapshot times are whole seconds, and --at must be able to tell them apart
 
     emptied.run(emptied.advised_plan(), on_entry=when_done("take-snapshot", after_snapshot))
 
-    _, safety, _ = emptied.snapshots.catalogue.snapshots
+    _, safety, _ = emptied.snapshots.catalog.snapshots
     assert default_sources[0].id == good.id  # a recovery that is interrupted here must not prefer the empty data
     listed = emptied.cli("snapshot", "list", "-o", "json").document["snapshots"]
     assert [each["caution"] and each["caution"]["kind"] for each in listed] == [None, "emptied-cluster", None]

@@ -12,7 +12,7 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
 from etcd_dr.adapters.restorer import EtcdutlRestorer
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.ports.programs import RestoreOrder
+from etcd_dr.ports.programs import MemberRestoreRequest
 from real.peers.etcd_tools import StockTools
 from real.peers.local_cluster import LocalCluster
 
@@ -24,7 +24,7 @@ def restore(cluster: LocalCluster, snapshot: Path, name: str, data_dir: Path, *,
     """Build the data of one member; revisions go up where its etcd can raise them."""
     server = EtcdVersion.parse(cluster.binaries.version)
     assert server is not None
-    order = RestoreOrder(
+    order = MemberRestoreRequest(
         source=snapshot,
         data_dir=data_dir,
         name=name,

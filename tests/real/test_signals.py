@@ -11,7 +11,7 @@ from real.peers.silent_server import silent_port
 
 LISTENER = """
 import signal, subprocess, threading
-from etcd_dr.cli.process import wake_at_signals
+from etcd_dr.cli.process import wake_main_thread_on_signals
 
 def start_processes():
     while True:
@@ -22,7 +22,7 @@ started = threading.Semaphore(0)
 heard = threading.Lock()
 heard.acquire()
 signal.signal(signal.SIGTERM, lambda *_: heard.release())
-wake_at_signals()
+wake_main_thread_on_signals()
 for _ in range(4):
     threading.Thread(target=start_processes, daemon=True).start()
 print("ready", flush=True)
@@ -56,13 +56,13 @@ def test_main_thread_that_waits_for_a_lock_hears_every_signal() -> None:
 WAITS_FOR_A_MEMBER = """
 import signal, sys
 import grpc, grpc.experimental
-from etcd_dr.cli.process import wake_at_signals
+from etcd_dr.cli.process import wake_main_thread_on_signals
 
 single_threaded = (grpc.experimental.ChannelOptions.SingleThreadedUnaryStream, 1)
 channel = grpc.insecure_channel(f"127.0.0.1:{sys.argv[1]}", options=[single_threaded])
 stream = channel.unary_stream("/a/b")(b"")
 signal.signal(signal.SIGTERM, lambda *_: stream.cancel())
-wake_at_signals()
+wake_main_thread_on_signals()
 print("ready", flush=True)
 try:
     next(stream)

@@ -19,8 +19,8 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.snapshots.member_choice import Role
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.member_choice import SourceRole
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import (
     Cancelled,
     EtcdDrError,
@@ -43,7 +43,9 @@ from real.peers.weed import READER, WeedS3
 from real.snapshot_rig import SnapshotRig, TriggeredProgress, fill, open_directory, wait_until_applied
 from real.store_settings import open_bucket, s3_section
 
-PASSED = dict.fromkeys((ProofLevel.STORED, ProofLevel.INTACT, ProofLevel.CONSISTENT), ProofResult.PASSED)
+PASSED = dict.fromkeys(
+    (VerificationLevel.STORED, VerificationLevel.INTACT, VerificationLevel.CONSISTENT), VerificationResult.PASSED
+)
 
 
 @pytest.mark.quick
@@ -65,13 +67,13 @@ def test_snapshot_is_proven_fetched_and_taken_by_stock_tools(
         outcome = rig.take()
         fetched = rig.fetch(outcome.snapshot, tmp_path / "fetched.db").path
         body = store.get(rig.layout.data(outcome.snapshot.id), limit_bytes=1 << 30)
-        assert [each.id for each in rig.catalogue.snapshots] == [outcome.snapshot.id]
+        assert [each.id for each in rig.catalog.snapshots] == [outcome.snapshot.id]
 
     for command in ([stock_program("age"), "-d", "-i", rig.identity_file], [stock_program("zstd"), "-d"]):
         body = subprocess.run(command, input=body, capture_output=True, check=True).stdout
     ours, theirs = outcome.snapshot.manifest.database, stock_tools.snapshot_status(fetched)
-    assert {proof.level: proof.result for proof in outcome.snapshot.proofs} == PASSED
-    assert (outcome.source.observed.role, rig.scratch_files, body) == (Role.FOLLOWER, [], fetched.read_bytes())
+    assert {proof.level: proof.result for proof in outcome.snapshot.verifications} == PASSED
+    assert (outcome.source.observed.role, rig.scratch_files, body) == (SourceRole.FOLLOWER, [], fetched.read_bytes())
     assert (theirs["hash"], theirs["revision"]) == (ours.status_hash, ours.revision)
     assert theirs["totalSize"] == ours.total_size_bytes
     assert theirs["totalKey"] in (ours.all_records, ours.live_keys)
@@ -89,7 +91,7 @@ def test_snapshot_that_races_compactions_is_still_consistent(
     rig = SnapshotRig(shared_cluster, open_directory(tmp_path / "store"), tmp_path)
 
     while len(proofs) < 3 or load.compactions == compactions_before:
-        proofs.append(rig.take().snapshot.newest_proofs[ProofLevel.CONSISTENT])
+        proofs.append(rig.take().snapshot.newest_verifications[VerificationLevel.CONSISTENT])
 
     assert [(p.result, p.detail) for p in proofs if not p.passed] == []
 
@@ -106,21 +108,21 @@ def test_learner_serves_voters_witness_and_the_survivor_is_saved(
     rig = SnapshotRig(cluster, open_directory(tmp_path / "store"), tmp_path)
 
     outcome = rig.take()
-    again = rig.verify(outcome.snapshot, up_to=ProofLevel.CONSISTENT)
+    again = rig.verify(outcome.snapshot, up_to=VerificationLevel.CONSISTENT)
     cluster.members[0].kill()
     left = rig.take()
 
-    proof = outcome.snapshot.newest_proofs[ProofLevel.CONSISTENT]
+    proof = outcome.snapshot.newest_verifications[VerificationLevel.CONSISTENT]
     assert (outcome.source.observed.label, proof.passed, [w.member for w in proof.witnesses]) == (
         learner.name,
         True,
         ["m1"],
     )
-    assert {proof.level: proof.result for proof in again.proofs} == PASSED
-    assert (left.choice.has_quorum, left.snapshot.is_proven) == (False, True)
+    assert {proof.level: proof.result for proof in again.verifications} == PASSED
+    assert (left.choice.has_quorum, left.snapshot.is_verified) == (False, True)
     assert left.source.observed.endpoint == learner.endpoint
     assert left.snapshot.manifest.database.revision >= revision
-    assert left.snapshot.newest_proofs[ProofLevel.CONSISTENT].result is ProofResult.INCONCLUSIVE
+    assert left.snapshot.newest_verifications[VerificationLevel.CONSISTENT].result is VerificationResult.INCONCLUSIVE
 
 
 MEGABYTES = 40
@@ -268,5 +270,5 @@ def test_terminated_process_takes_everything_back_and_the_next_one_cleans_up_aft
     sweep_tomorrow(rig)
 
     assert answer, complaints
-    assert [str(each.id) for each in rig.catalogue.snapshots] == [json.loads(answer)["snapshot"]["id"]]
+    assert [str(each.id) for each in rig.catalog.snapshots] == [json.loads(answer)["snapshot"]["id"]]
     assert (rig.scratch_files, rig.unfinished) == ([], [])

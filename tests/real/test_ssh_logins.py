@@ -63,7 +63,7 @@ def test_one_connection_carries_words_and_bytes_unchanged_and_ends_with_the_shel
     echoed = shell.run('for word in "$@"; do printf "%s\\0" "$word"; done\n', *words, deadline=SECONDS).output
     silent = shell.run("true\n", deadline=SECONDS).output
     shell.run("cat\n", deadline=SECONDS, feed=lambda write: write(sent), write=received.append)
-    sockets = shell._sockets
+    sockets = shell._socket_dir
     shell.close()
 
     assert (echoed.decode().split("\0")[:-1], silent) == (words, b"")

@@ -10,18 +10,18 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.domain.readiness.objectives import Objectives
-from etcd_dr.domain.readiness.report import Month, MonthFacts, ReportOrigin, ReportSigner, ReportTerms
-from etcd_dr.domain.readiness.report_rules import judge_month
-from etcd_dr.domain.snapshots.proof import ProofResult
+from etcd_dr.domain.readiness.report import Month, MonthFacts, ReportOrigin, ReportSettings, ReportSigner
+from etcd_dr.domain.readiness.report_rules import build_monthly_report
+from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import Failure
 from etcd_dr.web.monthly_report import render_report
-from fakes.catalogue import catalogue_of, snapshot
+from fakes.catalog import catalog_of, snapshot
 from fakes.objectives import drilled
 from fakes.observations import healthy, silent, without_quorum
 from fakes.page_client import TOKEN, PageClient, served
 from fakes.status_board import kept, report_of
 from real.peers.chromium import Chromium, Tab, find_chromium
-from tools.page_pictures import MOST_BYTES, PICTURES, draw
+from tools.page_pictures import MAX_BYTES, SCREENSHOTS, take_screenshots
 
 PROGRAM = find_chromium()
 pytestmark = pytest.mark.skipif(
@@ -124,7 +124,7 @@ def test_what_happens_is_on_the_page_without_a_reload_and_so_is_a_lost_connectio
         tab = renewed(browser.open(address(client, "/clusters/prod")))
         tab.value(_ASK_AND_KEEP_WAITING)
 
-        client.board.update("prod", catalogue=kept(newest="stored"))
+        client.board.update("prod", catalog=kept(newest="stored"))
         renewed(tab).wait_for("document.querySelector('#verdict.yes-but') !== null")
         tab.value("window.letGo(), new Promise((go) => setTimeout(go, 100))")
         assert tab.value("document.querySelector('#verdict.yes-but') && document.title").startswith(
@@ -228,10 +228,10 @@ def test_a_person_signs_in_and_out(browser: Chromium, tmp_path: Path) -> None:
 
 def test_the_pictures_of_the_documentation_can_be_drawn(tmp_path: Path) -> None:
     """Each is there, small enough for a repository, and as wide as it says."""
-    written = draw(tmp_path)
+    written = take_screenshots(tmp_path)
 
-    assert [path.name for path in written] == list(PICTURES)
-    assert all(path.read_bytes().startswith(b"\x89PNG") and path.stat().st_size < MOST_BYTES for path in written)
+    assert [path.name for path in written] == list(SCREENSHOTS)
+    assert all(path.read_bytes().startswith(b"\x89PNG") and path.stat().st_size < MAX_BYTES for path in written)
 
 
 def test_report_of_a_troubled_month_fits_a_phone_and_two_sheets_of_paper(browser: Chromium, tmp_path: Path) -> None:
@@ -242,14 +242,16 @@ def test_report_of_a_troubled_month_fits_a_phone_and_two_sheets_of_paper(browser
         tmp_path / "etcd-backups-2026-10-prod.html",
     )
     hours = [n for n in range(745) if n % 48 not in range(5, 12)]
-    taken = [snapshot(month.begin + n * hour, state="damaged" if n % 48 == 30 else "proven") for n in hours]
-    passed = drilled(taken[0], seconds=1000).proofs[-1]
-    failed = passed.replace(result=ProofResult.FAILED, detail="etcd 3.5.30 does not run on it: panic: freepages " * 5)
-    drills = tuple(
-        (str(taken[0].id), (passed if n % 6 else failed).replace(at=month.begin + 24 * n * hour)) for n in range(31)
+    taken = [snapshot(month.start + n * hour, state="damaged" if n % 48 == 30 else "proven") for n in hours]
+    passed = drilled(taken[0], seconds=1000).verifications[-1]
+    failed = passed.replace(
+        result=VerificationResult.FAILED, detail="etcd 3.5.30 does not run on it: panic: freepages " * 5
     )
-    facts = MonthFacts(month=month, now=month.end, catalogue=catalogue_of(*taken), drills=drills)
-    report = judge_month(facts, ReportTerms(objectives=Objectives(rpo=2 * hour, rto=hour / 4)))
+    drills = tuple(
+        (str(taken[0].id), (passed if n % 6 else failed).replace(at=month.start + 24 * n * hour)) for n in range(31)
+    )
+    facts = MonthFacts(month=month, now=month.end, catalog=catalog_of(*taken), drills=drills)
+    report = build_monthly_report(facts, ReportSettings(objectives=Objectives(rpo=2 * hour, rto=hour / 4)))
     key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAILjAMXVl7RN40auRBwxz06qo8gbUXFmDJp6bTilsHhIv"
     signer = ReportSigner("operator@prod", key)
     origin = ReportOrigin("root@node-1", "0.1.0", "s3://backups/v1/prod/", "one of each of 24 hours", signer)

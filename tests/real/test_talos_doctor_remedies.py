@@ -29,7 +29,7 @@ from etcd_dr.adapters.programs import start_child
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
-from etcd_dr.domain.members.observation import Answer, ClockReading, KubernetesStatus
+from etcd_dr.domain.members.observation import ClockReading, KubernetesStatus, ProbeResult
 from etcd_dr.domain.nodes.talos import (
     CLUSTER_MEMBERS,
     STATIC_POD_STATUSES,
@@ -196,22 +196,22 @@ class Node:
         taken = [name for name in self.listed if name in self.pods()] if self.listed else []
         node = TalosReport(
             f"{machine.address}:50000",
-            version=Answer(TalosVersion("v1.13.9", "metal")),
-            services=Answer((ServiceReport("kubelet", "Running", True, events=(started,)),)),
-            clock=Answer(ClockReading(-LATER.total_seconds(), 0.01)),
-            kubelet_log=Answer(log),
-            cluster_members=Answer((TalosResource(CLUSTER_MEMBERS, "cp1", member),)),
-            static_pods=Answer(tuple(TalosResource(STATIC_PODS, name) for name in self.listed)),
-            pod_statuses=Answer(tuple(TalosResource(STATIC_POD_STATUSES, name) for name in taken)),
+            version=ProbeResult(TalosVersion("v1.13.9", "metal")),
+            services=ProbeResult((ServiceReport("kubelet", "Running", True, events=(started,)),)),
+            clock=ProbeResult(ClockReading(-LATER.total_seconds(), 0.01)),
+            kubelet_log=ProbeResult(log),
+            cluster_members=ProbeResult((TalosResource(CLUSTER_MEMBERS, "cp1", member),)),
+            static_pods=ProbeResult(tuple(TalosResource(STATIC_PODS, name) for name in self.listed)),
+            pod_statuses=ProbeResult(tuple(TalosResource(STATIC_POD_STATUSES, name) for name in taken)),
         )
         return TalosObservation(now + LATER, (node,), roles=("os:admin",), kubernetes=self._sight())
 
-    def _sight(self) -> Answer[KubernetesStatus]:
+    def _sight(self) -> ProbeResult[KubernetesStatus]:
         access = ApiAccess(f"https://{self.machine.address}:6443", self.cluster.kubeconfig().read_bytes())
 
-        def ask() -> Answer[KubernetesStatus]:
+        def ask() -> ProbeResult[KubernetesStatus]:
             with contextlib.closing(open_api_server(access)) as server:
-                return Answer(server.nodes_and_requests(deadline=20))
+                return ProbeResult(server.nodes_and_requests(deadline=20))
 
         return self.cluster.network.call(ask)
 

@@ -14,11 +14,11 @@ import psutil
 import pytest
 
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.adapters.local_cluster.single_member import IsolatedEtcds
-from etcd_dr.domain.health.upgrade_survey import SETTINGS
+from etcd_dr.adapters.local_cluster.single_member import NetworkNamespaceHost
+from etcd_dr.domain.health.upgrade_facts import SETTINGS
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT
-from etcd_dr.domain.nodes.etcd import WrittenSettings
-from etcd_dr.domain.nodes.removed_settings import Written
+from etcd_dr.domain.nodes.etcd import SettingsBySource
+from etcd_dr.domain.nodes.removed_settings import EtcdSettingSource
 from etcd_dr.errors import LocalStorageFull, MemberUnreachable, ToolFailed
 from real.kubeadm.machines import wait_for
 from real.member_log import change_member, new_member, wait_until_ended
@@ -280,17 +280,17 @@ def test_36_does_not_start_on_what_a_snapshot_of_37_left_in_35(tmp_path: Path, c
     assert aged.has_its_data
 
 
-@pytest.mark.parametrize("written", Written)
-def test_renamed_setting_ends_37_as_a_flag_and_is_off_elsewhere(cluster_of: Lend, written: Written) -> None:
+@pytest.mark.parametrize("written", EtcdSettingSource)
+def test_renamed_setting_ends_37_as_a_flag_and_is_off_elsewhere(cluster_of: Lend, written: EtcdSettingSource) -> None:
     """3.6 knows both names, so it gets the new one before the upgrade."""
     old, new, interval = etcd("3.6"), etcd("3.7"), "corrupt-check-time-interval"
-    aged, severity = cluster_of(old), "critical" if written is Written.FLAG else "warning"
+    aged, severity = cluster_of(old), "critical" if written is EtcdSettingSource.FLAG else "warning"
     for name, named in (("", set()), ("experimental-", {f"upgrade.setting_gone {severity} m1"})):
         aged.configure({f"{name}corrupt-check-time": "30m"}, written)
         aged.run(old)
         assert (aged.check("3.7"), aged.started_with(interval)) == (named, "30m0s")
 
-    if written is Written.FLAG:
+    if written is EtcdSettingSource.FLAG:
         aged.ends_on(new, 2, "flag provided but not defined: -experimental-corrupt-check-time")
     else:
         aged.run(new)
@@ -395,9 +395,9 @@ def test_copy_has_no_way_out_and_a_full_disk_says_nothing_of_the_release(tmp_pat
     program.chmod(0o700)
     data.mkdir()
 
-    with IsolatedEtcds(SystemClock()).run(program, data, WrittenSettings(), forces=False) as member:
+    with NetworkNamespaceHost(SystemClock()).run(program, data, SettingsBySource(), force_new_cluster=False) as member:
         with pytest.raises(LocalStorageFull):
-            wait_for("the end of the copy", lambda: member.ended_with is not None, seconds=60)
+            wait_for("the end of the copy", lambda: member.exit_status is not None, seconds=60)
         log = list(member.log())
 
     assert [line for line in log if line.startswith("device")] == ["device lo"]
@@ -464,7 +464,7 @@ def test_unit_with_its_log_apart_is_read_and_rehearsed_and_stays_as_it_is(
     checked = nodes.cli("upgrade", "check", "--to", "3.6", "-o", "json").document
     rehearsed = nodes.cli("upgrade", "rehearse", "--to", "3.6", "-o", "json").document
 
-    assert (records.unread, after) == ({}, before)
+    assert (records.read_errors, after) == ({}, before)
     assert _seen(checked) == {"m1": PLACES}
     assert (rehearsed["passed"], rehearsed["source"]) == (True, "member m1")
 

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP
-from etcd_dr.domain.yaml_text import yaml_text
+from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
+from etcd_dr.domain.yaml_text import dump_yaml
 from fakes.backup_files import zipped
 from real.etcd_command_line import command_line
 from real.peers.etcd_tools import StockTools
@@ -54,7 +54,7 @@ def test_backups_in_a_bucket_are_proven_drilled_and_listed_by_a_reader(
         files = {"cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
         etcd = {"endpoints": list(shared_cluster.endpoints), **files}
         cluster = {"name": "edge", "watch": {"store": "theirs"}, "etcd": etcd}
-        (tmp_path / "etcd-dr.yaml").write_text(yaml_text({"clusters": [cluster], "stores": [watched, own]}))
+        (tmp_path / "etcd-dr.yaml").write_text(dump_yaml({"clusters": [cluster], "stores": [watched, own]}))
         cli.environment = {"ETCD_DR_TEST_ETCD_DIRS": str(etcd_binaries.etcd.parent), "PATH": ""}
 
         looked = cli("watch", "--drill", "-o", "json")
@@ -130,7 +130,7 @@ def test_restore_that_raises_no_revision_takes_a_file_that_has_them_raised(
     cli, file = CommandLine(tmp_path, environment), tmp_path / "raised.db"
     stores = [{"name": "theirs", "directory": {"path": str(theirs)}}, {"name": "own", "directory": {"path": cli.store}}]
     watched = {"clusters": [{"name": "edge", "watch": {"store": "theirs"}}], "stores": stores}
-    (tmp_path / "etcd-dr.yaml").write_text(yaml_text(watched))
+    (tmp_path / "etcd-dr.yaml").write_text(dump_yaml(watched))
 
     looked = cli("watch")
     fetched = cli("snapshot", "fetch", "--raised", "--to", file)
@@ -148,4 +148,4 @@ def test_restore_that_raises_no_revision_takes_a_file_that_has_them_raised(
     assert "compacted" in watching.value.stderr + watching.value.stdout
     assert stock_tools.etcdctl(cluster, "get", "", "--prefix") == "kept\nas it was\n"
     with cluster.gateway() as gateway:
-        assert gateway.put(b"lost", b"written anew") > seen + LEAST_BUMP
+        assert gateway.put(b"lost", b"written anew") > seen + MIN_BUMP

@@ -22,12 +22,12 @@ from typing import Any
 import pytest
 
 from etcd_dr.domain.recovery.assessment import QuorumStatus
-from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, Way
-from etcd_dr.domain.recovery.histories import histories, history_text
+from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.histories import describe_histories, list_histories
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.report import still_out
+from etcd_dr.domain.recovery.report import unrecovered_members
 from etcd_dr.errors import NothingPossible, UsageError
-from etcd_dr.workflows.recovery.executor import PROCEDURES
+from etcd_dr.workflows.recovery.executor import STEP_HANDLERS
 from etcd_dr.workflows.recovery.plan import propose_recovery
 from rows import bend
 from scenarios.assessment_world import AssessmentWorld
@@ -48,8 +48,8 @@ class Look:
         self.has_asked = world.options != DEFAULT_OPTIONS or world.tools is not None
         self.commands = [way.command.removeprefix("etcd-dr recover plan ") for way in self.ways if way.command]
         self.possible = [way.way for way in self.ways if way.is_possible]
-        self.history_text = history_text(self.seen)
-        self.histories = [(each.members, each.revision, each.is_serving) for each in histories(self.seen)]
+        self.history_text = describe_histories(self.seen)
+        self.histories = [(each.members, each.revision, each.is_serving) for each in list_histories(self.seen)]
 
     @cached_property
     def recommended(self) -> Candidate | None:
@@ -79,7 +79,7 @@ class Look:
 
     @property
     def chosen(self) -> str:
-        return f"{self.plan.way} {self.plan.chosen.target}"
+        return f"{self.plan.method} {self.plan.chosen.target}"
 
     @property
     def loss(self) -> object:
@@ -87,7 +87,7 @@ class Look:
 
     @property
     def still_out(self) -> list[str]:
-        return [f"{member.name} {member.verdict}" for member in still_out(self.plan)]
+        return [f"{member.name} {member.verdict}" for member in unrecovered_members(self.plan)]
 
     @property
     def steps(self) -> str:
@@ -107,7 +107,11 @@ class Look:
         for member in seen.members:
             states.setdefault(member.verdict + (f" ({member.cause})" if member.cause else ""), []).append(member.name)
         states.pop("healthy" if seen.quorum is QuorumStatus.HELD else "answers", None)
-        said = [seen.quorum.removesuffix("-for-good"), "dispute" * bool(seen.dispute), "blind" * bool(seen.blinded)]
+        said = [
+            seen.quorum.removesuffix("-for-good"),
+            "dispute" * bool(seen.data_conflict),
+            "blind" * bool(seen.access_problem),
+        ]
         said += [f"{'all' if len(who) == len(seen.members) else ' '.join(who)} {how}" for how, who in states.items()]
         advised = f"{advice.way} {advice.target}".strip() if advice else "no advice"
         return f"{', '.join(filter(None, said))}: {advised.replace('start cp1,cp2,cp3', 'start all')}"
@@ -115,10 +119,10 @@ class Look:
     def at(self, path: str) -> Any:
         first, *names = path.split(".")
         found: Any
-        if first in list(Way):
+        if first in list(RecoveryMethod):
             alike = (way for way in self.ways if way.way == first)
             found = min(alike, key=lambda way: (not way.is_recommended, not way.is_ready, not way.is_possible))
-        elif first in PROCEDURES:
+        elif first in STEP_HANDLERS:
             found = [step for step in self.plan.steps if step.kind == first]
         else:
             found = self.seen.member(first) if first.startswith("cp") else getattr(self, first)
@@ -164,7 +168,7 @@ class Row:
             return
         if look.recommended is None:
             assert look.refusal.next_step
-        elif look.recommended.way is Way.NOTHING:
+        elif look.recommended.way is RecoveryMethod.NOTHING:
             with pytest.raises(UsageError):
                 world.plan(look.survey)
         else:

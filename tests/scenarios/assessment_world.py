@@ -16,33 +16,33 @@ from functools import cached_property, partial
 from typing import Any
 
 from etcd_dr.domain.changes.change_log import SegmentName
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
-from etcd_dr.domain.members.observation import Answer, Certificate, CertificateRole, ClockReading
-from etcd_dr.domain.nodes.distributions import K3S, Server
+from etcd_dr.domain.members.observation import Certificate, CertificateRole, ClockReading, ProbeResult
+from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.assessment import Statement
-from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, Way
-from etcd_dr.domain.recovery.new_cluster import member_id
+from etcd_dr.domain.recovery.assessment import UserDeclaration
+from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, RecoveryMethod
+from etcd_dr.domain.recovery.new_cluster import compute_member_id
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.snapshots.catalogue import ClusterMarker
+from etcd_dr.domain.snapshots.catalog import ClusterMarker
 from etcd_dr.domain.snapshots.manifest import TopologyMember
-from etcd_dr.domain.snapshots.selection import parse_selector, trust_named
+from etcd_dr.domain.snapshots.selection import parse_selector, trust_snapshots
 from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 from etcd_dr.errors import MemberNotAsked, StoreDenied, StoreUnreachable
 from etcd_dr.ports.context import Pause
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from etcd_dr.workflows.recovery.plan import (
+    AssessmentResult,
     AssessPorts,
     PlanAuthor,
-    Survey,
     assess_cluster,
     plan_recovery,
     propose_recovery,
 )
-from fakes.catalogue import snapshot
+from fakes.catalog import snapshot
 from fakes.control_plane import FakeControlPlane, FakeData, FakeNode
 from fakes.etcd import FakeCluster, named_member
 from scenarios.world import World
@@ -72,7 +72,7 @@ class AssessmentWorld(World):
 
     def __init__(self) -> None:
         super().__init__()
-        self.statements: dict[str, Statement] = {}
+        self.statements: dict[str, UserDeclaration] = {}
         self.options = DEFAULT_OPTIONS
         self.tools: tuple[EtcdVersion, ...] | None = None
         self.with_store = True
@@ -86,7 +86,7 @@ class AssessmentWorld(World):
 
     def members(self, *names: str) -> None:
         self.cluster = FakeCluster(*(named_member(name, database=_DATABASE) for name in names), cluster_id=CLUSTER_ID)
-        self.meanings |= {f"<{member.name}>": id_text(member.id) for member in self.cluster.members}
+        self.meanings |= {f"<{member.name}>": format_etcd_id(member.id) for member in self.cluster.members}
 
     def size(self, count: int) -> None:
         self.members(*(f"cp{number + 1}" for number in range(count)))
@@ -102,7 +102,7 @@ class AssessmentWorld(World):
     def add_learner(self, name: str, **fields: object) -> None:
         """Add a learner that is caught up, on a node of its own."""
         others = self.plane.nodes
-        self.meanings[f"<{name}>"] = id_text(self.cluster.add_learner(name).id)
+        self.meanings[f"<{name}>"] = format_etcd_id(self.cluster.add_learner(name).id)
         self.plane.nodes = (*others, self._node(name))
         self.member(name, **fields)
 
@@ -114,7 +114,7 @@ class AssessmentWorld(World):
         self.cluster[name].name = ""
 
     def run_by_k3s(self) -> None:
-        self.launch("all", server=Server(K3S))
+        self.launch("all", server=DistributionServer(K3S))
 
     def etcdutl(self, *versions: str) -> None:
         """Have these versions at hand."""
@@ -153,8 +153,8 @@ class AssessmentWorld(World):
         """Let the members be pods whose data was begun then, with the ids that follow from their flags and this token."""
         self.plane.platform, begun_at = "pods", self.clock.now() - timedelta(minutes=minutes_ago)
         for node in self._nodes(names):
-            own = member_id(node.launch.peer_urls, token) if node.name != "cp3" else self.cluster["cp3"].id
-            node._data_sight = partial(replace, node._data_sight(), begun_at=begun_at, member_id=own)  # type: ignore[method-assign]
+            own = compute_member_id(node.launch.peer_urls, token) if node.name != "cp3" else self.cluster["cp3"].id
+            node._data_sight = partial(replace, node._data_sight(), created_at=begun_at, member_id=own)  # type: ignore[method-assign]
 
     # What befalls members and nodes
 
@@ -258,7 +258,7 @@ class AssessmentWorld(World):
     def expire_own_certificate(self) -> None:
         own, ended = self.probe.own.value or (), self.clock.now() - timedelta(hours=1)
         told = [replace(c, not_after=ended) if c.role is CertificateRole.CLIENT else c for c in own]
-        self.probe.own = Answer(tuple(told))
+        self.probe.own = ProbeResult(tuple(told))
         self.member("all", tls_problem="the client certificate has expired")
 
     def write_meanwhile(self, *, up_to: int) -> None:
@@ -276,10 +276,14 @@ class AssessmentWorld(World):
         """Keep a snapshot in the store and return its id; `more`: `etcd_version`, and what `snapshot` takes."""
         at, etcd_version = self.clock.now() - timedelta(hours=hours_ago), more.pop("etcd_version", "3.5.30")
         more = {"revision": 900, "keys": 1, "state": "proven", **more}
-        kept = snapshot(at, cluster_id=id_text(cluster_id), stored=b"data", **more)
+        kept = snapshot(at, cluster_id=format_etcd_id(cluster_id), stored=b"data", **more)
         topology = tuple(
             TopologyMember(
-                id=id_text(m.id), name=m.name, peer_urls=m.peer_urls, client_urls=m.client_urls, is_learner=m.is_learner
+                id=format_etcd_id(m.id),
+                name=m.name,
+                peer_urls=m.peer_urls,
+                client_urls=m.client_urls,
+                is_learner=m.is_learner,
             )
             for m in (member.row for member in self.cluster.members)
         )
@@ -297,10 +301,10 @@ class AssessmentWorld(World):
         """Keep a snapshot, and a log of changes behind it that ends with revision `last`, so long ago."""
         taken = SnapshotId.parse(self.save(revision=revision, **{"entries": 1100, **more}))
         name = SegmentName(revision + 1, last, taken.taken_at, self.clock.now() - timedelta(minutes=minutes_ago))
-        self.store.put(f"{self.layout.stretch(taken)}{name}", b"changes", if_absent=True)
+        self.store.put(f"{self.layout.recording(taken)}{name}", b"changes", if_absent=True)
 
     def marker_knows(self, *cluster_ids: int) -> None:
-        ids, now = tuple(map(id_text, cluster_ids)), self.clock.now()
+        ids, now = tuple(map(format_etcd_id, cluster_ids)), self.clock.now()
         marker = ClusterMarker(cluster="prod", etcd_cluster_ids=ids, created_at=now, created_by="test")
         self.store.put(self.layout.marker, canonical_json(marker), if_absent=False)
 
@@ -312,16 +316,16 @@ class AssessmentWorld(World):
     # What a person says
 
     def say(self, statement: str, *names: str) -> None:
-        self.statements |= {self.meanings.get(name, name): Statement(statement) for name in names}
+        self.statements |= {self.meanings.get(name, name): UserDeclaration(statement) for name in names}
 
     def ask(self, way: str = "", *, snapshot: str = "", **options: Any) -> None:
         """Ask for more than what is recommended; `options` are fields of `PlanOptions`."""
         selector = parse_selector(self.meanings.get(snapshot, snapshot)) if snapshot else None
-        self.options = PlanOptions(way=Way(way) if way else None, selector=selector, **options)
+        self.options = PlanOptions(method=RecoveryMethod(way) if way else None, selector=selector, **options)
 
     # Looking
 
-    def assess(self, trusted: Sequence[str] = ()) -> Survey:
+    def assess(self, trusted: Sequence[str] = ()) -> AssessmentResult:
         """Return a survey. `trusted`: snapshots that a person trusts by their ids."""
         patient = ObserveOptions(deadline_seconds=60.0)
         ports = AssessPorts(
@@ -333,13 +337,13 @@ class AssessmentWorld(World):
             pause=self.pause,
         )
         return assess_cluster(
-            ports, self.layout, statements=self.statements, trusting=lambda all_: trust_named(all_, trusted)
+            ports, self.layout, statements=self.statements, apply_trust=lambda all_: trust_snapshots(all_, trusted)
         )
 
-    def propose(self, survey: Survey) -> tuple[Candidate, ...]:
+    def propose(self, survey: AssessmentResult) -> tuple[Candidate, ...]:
         return propose_recovery(survey, options=self.options, tools=self.tools)
 
-    def plan(self, survey: Survey | None = None) -> Plan:
+    def plan(self, survey: AssessmentResult | None = None) -> Plan:
         """Return the plan of what was asked for, or is recommended."""
         survey, author = survey or self.assess(self.options.trust_unsigned), PlanAuthor("me@here", "0", self.context)
         return plan_recovery(survey, self.propose(survey), author=author, options=self.options)

@@ -16,11 +16,11 @@ from etcd_dr.config.model import TrustSection
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.signatures import SignedRecord
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.wiring import open_store
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.context import fake_context
 from fakes.etcd import snapshot_file
 from fakes.etcd_database import EtcdDatabase
@@ -99,8 +99,8 @@ class Bucket:
     def archive(self, *, signing: Person | None = None, trusting: Sequence[Person] | None = None) -> Archive:
         return Archive(self.store(signing=signing, trusting=trusting), LAYOUT, fake_context())
 
-    def catalogue(self, *, trusting: Sequence[Person] | None = None) -> Catalogue:
-        return read_catalogue(self.archive(trusting=trusting))
+    def catalog(self, *, trusting: Sequence[Person] | None = None) -> Catalog:
+        return read_catalog(self.archive(trusting=trusting))
 
     def place(self, key: str) -> Path:
         """Where an object of the cluster lies."""
@@ -117,7 +117,7 @@ class Bucket:
         return SignedRecord.of((self.folder(which) / "manifest.json").read_bytes())
 
     def rewrite(self, which: str, body: bytes, signature: bytes) -> None:
-        (self.folder(which) / "manifest.json").write_bytes(SignedRecord(body, signature).stored())
+        (self.folder(which) / "manifest.json").write_bytes(SignedRecord(body, signature).to_bytes())
 
     def edit(self, which: str, **changes: object) -> None:
         """Change fields of a manifest and leave its signature as it is."""

@@ -80,7 +80,7 @@ class CommandLine:
             stdin=Stream(stdin or "", is_terminal=stdin is not None),
             stdout=out,
             stderr=err,
-            usual_places=(self.directory / "etcd-dr.yaml",),
+            default_config_paths=(self.directory / "etcd-dr.yaml",),
         )
         status = run([str(word) for word in words], process)
         return Done(status, out.getvalue(), err.getvalue())

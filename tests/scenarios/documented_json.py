@@ -14,7 +14,7 @@ import re
 from collections.abc import Iterable, Iterator
 from typing import Any
 
-from tools.answers_page import EVIDENCE, RECORD
+from tools.json_output_page import EVIDENCE, RECORDED_OUTPUT
 
 _FREE = frozenset({"context", "evidence", "labels", "libraries", "parameters"})
 """Mappings whose keys are data."""
@@ -22,7 +22,7 @@ _FREE = frozenset({"context", "evidence", "labels", "libraries", "parameters"})
 
 def recorded() -> dict[str, Any]:
     """Return the record as it is."""
-    answers: dict[str, Any] = json.loads(RECORD.read_text(encoding="utf-8"))
+    answers: dict[str, Any] = json.loads(RECORDED_OUTPUT.read_text(encoding="utf-8"))
     return answers
 
 
@@ -78,7 +78,7 @@ def _record(beside: dict[str, Any], key: str, value: Any) -> bool:
     if home is None:
         return False
     home[key] = _short(value)
-    RECORD.write_text(json.dumps(answers, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
+    RECORDED_OUTPUT.write_text(json.dumps(answers, indent=2, ensure_ascii=False) + "\n", encoding="utf-8")
     return True
 
 

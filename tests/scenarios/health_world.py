@@ -18,7 +18,7 @@ from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import CertificateRole, MemberMetrics
 from etcd_dr.errors import MemberTimeout
-from etcd_dr.workflows.health.check_health import HealthWatch
+from etcd_dr.workflows.health.check_health import HealthMonitor
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 from fakes.etcd import FakeCluster, FakeEtcdConnector, named_member
 from fakes.observations import certificate
@@ -41,14 +41,14 @@ class HealthWorld(World):
         self.cluster = cluster or FakeCluster.of_three()
         self.connector = FakeEtcdConnector(self.cluster, endpoints=endpoints)
         self.observer = ClusterObserver(self.connector, self.probe, clock=self.clock, options=options)
-        self.watch = HealthWatch(
-            cluster="prod", observer=self.observer, events=self.events, peers_every=timedelta(hours=1)
+        self.watch = HealthMonitor(
+            cluster="prod", observer=self.observer, events=self.events, peer_probe_interval=timedelta(hours=1)
         )
 
     def round(self, *, after: float = 30, stored: SnapshotFacts | None = None) -> HealthReport:
         """Let seconds pass and return the report of the next round."""
         self.clock.advance(after)
-        return self.watch.round(stored)
+        return self.watch.run_round(stored)
 
     def stop(self, *names: str) -> None:
         for name in names:

@@ -18,33 +18,33 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Any
 
-from etcd_dr.cli.health import StoredSnapshots
-from etcd_dr.cli.readiness import judged
+from etcd_dr.cli.health import SnapshotFactsReader
+from etcd_dr.cli.readiness import evaluate_store_readiness
 from etcd_dr.config.cluster import ChangesSection, ObjectivesSection
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.domain.members.observation import Answer
-from etcd_dr.domain.nodes.etcd import Launch
+from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import STATIC_PODS, TalosResource
 from etcd_dr.domain.readiness.kit import KitResult
-from etcd_dr.domain.readiness.verdict import Readiness, Weight
+from etcd_dr.domain.readiness.verdict import Readiness, ReadinessSeverity
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
-from etcd_dr.domain.snapshots.pin import KeyFall, Pin
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
-from etcd_dr.domain.snapshots.tripwire import PINNED_BY
+from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY
+from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.wiring.recovery import kit_ports
-from etcd_dr.workflows.health.check_health import HealthWatch
+from etcd_dr.workflows.health.check_health import HealthMonitor
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.nodes.access import check_node_access
-from etcd_dr.workflows.nodes.examine import EtcdLook, examine_hosts, examine_talos
+from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_hosts, examine_talos
 from etcd_dr.workflows.readiness.kit import check_kit
-from etcd_dr.workflows.readiness.terms import read_store
-from fakes.catalogue import with_proof
+from etcd_dr.workflows.readiness.settings import read_store
+from fakes.catalog import with_proof
 from fakes.clock import UnhurriedClock
 from fakes.control_plane import FakeControlPlane
 from fakes.etcd import FakeMember
@@ -88,8 +88,10 @@ class JudgedWorld(OperatorWorld):
     def drill(self, result: str = "passed", *, days_ago: float = 0) -> None:
         """Leave the proof of a drill of the newest snapshot."""
         at = self.clock.now() - timedelta(days=days_ago)
-        proven = with_proof(self.newest, ProofLevel.RESTORABLE, ProofResult(result), at=at)
-        self.plant_proof(self.newest, next(each for each in proven.proofs if each.level is ProofLevel.RESTORABLE))
+        proven = with_proof(self.newest, VerificationLevel.RESTORABLE, VerificationResult(result), at=at)
+        self.plant_proof(
+            self.newest, next(each for each in proven.verifications if each.level is VerificationLevel.RESTORABLE)
+        )
 
     def lose(self, what: str) -> None:
         """Lose all `drills`, all `snapshots`, or the `data` of the newest one."""
@@ -111,7 +113,7 @@ class JudgedWorld(OperatorWorld):
 
     def lose_keys(self) -> None:
         at = self.clock.now()
-        fall = KeyFall(keys_before=2000, before_at=at, keys_after=500, at=at)
+        fall = KeyCountDrop(keys_before=2000, before_at=at, keys_after=500, at=at)
         pin = Pin(at=at, by=PINNED_BY, reason="mass deletion", fall=fall)
         self.store.plant(self.layout.pin(self.snapshot.id), canonical_json(pin))
 
@@ -120,8 +122,8 @@ class JudgedWorld(OperatorWorld):
 
     def health(self) -> Told:
         """`etcd-dr health`."""
-        watch = HealthWatch(cluster="prod", observer=self.observer, events=self.events)
-        return _found(watch.round(self.stored()).findings)
+        watch = HealthMonitor(cluster="prod", observer=self.observer, events=self.events)
+        return _found(watch.run_round(self.stored()).findings)
 
     def doctor(self) -> dict[str, Told]:
         """`etcd-dr doctor`, in each of `LOOKS`."""
@@ -134,7 +136,7 @@ class JudgedWorld(OperatorWorld):
     def readiness(self) -> set[str]:
         """`etcd-dr readiness`. A store that fails is its error."""
         try:
-            return _against(judged(read_store(self.target, self.archive), nodes=self.node_access()))
+            return _against(evaluate_store_readiness(read_store(self.target, self.archive), nodes=self.node_access()))
         except StoreError as error:
             return {error.code}
 
@@ -162,7 +164,7 @@ class JudgedWorld(OperatorWorld):
         return ClusterObserver(self.connector, None, clock=UnhurriedClock(self.clock))
 
     def stored(self) -> SnapshotFacts:
-        return StoredSnapshots(self.target, self.archive).facts()
+        return SnapshotFactsReader(self.target, self.archive).read()
 
 
 def _found(findings: tuple[Finding, ...]) -> Told:
@@ -170,7 +172,7 @@ def _found(findings: tuple[Finding, ...]) -> Told:
 
 
 def _against(readiness: Readiness) -> set[str]:
-    return {reason.code for reason in readiness.reasons if reason.weight is not Weight.NOTE}
+    return {reason.code for reason in readiness.reasons if reason.severity is not ReadinessSeverity.NOTE}
 
 
 Look = Callable[[JudgedWorld, SnapshotFacts], HostsObservation | TalosObservation]
@@ -186,7 +188,7 @@ class SoundNode:
     def examine(self, *, reads_log: bool = False, deadline: float) -> NodeReport:
         urls = ",".join(self._member.row.peer_urls)
         settings = {"name": self.name, "initial-advertise-peer-urls": urls}
-        etcd = Launch(self.name, "/var/lib/etcd", tuple(self._member.row.peer_urls), (), settings=settings)
+        etcd = LaunchConfig(self.name, "/var/lib/etcd", tuple(self._member.row.peer_urls), (), settings=settings)
         return NodeReport(
             self.name, hostname=self.name, etcd=etcd, etcd_version=self._member.version, is_running=self._member.is_up
         )
@@ -197,7 +199,7 @@ class SoundNode:
 
 def over_ssh(world: JudgedWorld, stored: SnapshotFacts, *, platform: str) -> HostsObservation:
     """Nodes over ssh, with etcd's endpoints in the configuration."""
-    etcd, clock = EtcdLook(world.observer.observe), UnhurriedClock(world.clock)
+    etcd, clock = EtcdCheckOptions(world.observer.observe), UnhurriedClock(world.clock)
     nodes = [SoundNode(member) for member in world.cluster.members]
     return examine_hosts(nodes, platform=platform, clock=clock, deadline=60.0, etcd=etcd, snapshots=stored)
 
@@ -211,11 +213,11 @@ def without_endpoints(world: JudgedWorld, stored: SnapshotFacts) -> HostsObserva
 class OpenPorts:
     """Implements ports.control_plane.PortProbe: everything listens, with certificates of one authority."""
 
-    def is_open(self, host: str, port: int, *, deadline: float) -> Answer[bool]:
-        return Answer(value=True)
+    def is_open(self, host: str, port: int, *, deadline: float) -> ProbeResult[bool]:
+        return ProbeResult(value=True)
 
-    def authority(self, host: str, port: int, *, deadline: float) -> Answer[str]:
-        return Answer("aa")
+    def authority(self, host: str, port: int, *, deadline: float) -> ProbeResult[str]:
+        return ProbeResult("aa")
 
 
 def talos(world: JudgedWorld, stored: SnapshotFacts) -> TalosObservation:

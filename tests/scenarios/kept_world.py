@@ -13,11 +13,11 @@ from pathlib import Path
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.retention.policy import RetentionPolicy
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.retention import RetentionOutcome, apply_retention
-from fakes.catalogue import moment, snapshot
+from fakes.catalog import moment, snapshot
 from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore
@@ -37,21 +37,21 @@ class KeptWorld(World):
         """Plant one proven snapshot of 10 bytes at 03:00 of each day of August 2026."""
         return {day: self.plant(snapshot(datetime(2026, 8, day, 3), plain=b"x" * 10)) for day in days}
 
-    def catalogue_at(self, now: datetime) -> Catalogue:
+    def catalog_at(self, now: datetime) -> Catalog:
         """Return what a machine reads by whose clock it is now."""
-        return read_catalogue(self.archive.with_context(fake_context(clock=FakeClock(now))))
+        return read_catalog(self.archive.with_context(fake_context(clock=FakeClock(now))))
 
     @property
     def ids(self) -> list[SnapshotId]:
-        return [found.id for found in self.catalogue.snapshots]
+        return [found.id for found in self.catalog.snapshots]
 
     def prune(
         self,
-        catalogue: Catalogue | None = None,
+        catalog: Catalog | None = None,
         *,
         dry_run: bool = False,
         changes: ChangesSection | None = None,
         **policy: object,
     ) -> RetentionOutcome:
-        found = catalogue or self.catalogue
+        found = catalog or self.catalog
         return apply_retention(self.archive, found, policy=RetentionPolicy(**policy), dry_run=dry_run, changes=changes)

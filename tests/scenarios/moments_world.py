@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Any
 
 from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
-from etcd_dr.adapters.local_files import PartFiles
-from etcd_dr.domain.changes.change_log import Moment, Segment
-from etcd_dr.domain.changes.choosing import select_moment
+from etcd_dr.adapters.local_files import AtomicFileSink
+from etcd_dr.domain.changes.change_log import RestorePoint, Segment
+from etcd_dr.domain.changes.selection import select_restore_point
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
-from etcd_dr.workflows.changes.build import BuiltMoment, fetch_moment
+from etcd_dr.workflows.changes.build import RestorePointFile, fetch_restore_point
 from etcd_dr.workflows.changes.read import read_change_log
 from fakes.changes import RecordedLog
 from scenarios.command_line import CommandLine, Done
@@ -51,15 +51,17 @@ class RecordedWorld(World):
         return read_change_log(self.archive).spans[0].segments
 
     def key(self, segment: Segment) -> str:
-        return f"{self.layout.stretch(segment.stretch)}{segment.name}"
+        return f"{self.layout.recording(segment.recording_id)}{segment.name}"
 
-    def moment(self, selector: AtTime | AtRevision) -> Moment:
-        return select_moment(self.catalogue, read_change_log(self.archive), selector).moment
+    def moment(self, selector: AtTime | AtRevision) -> RestorePoint:
+        return select_restore_point(self.catalog, read_change_log(self.archive), selector).restore_point
 
-    def build(self, moment: Moment, **options: Any) -> BuiltMoment:
+    def build(self, moment: RestorePoint, **options: Any) -> RestorePointFile:
         """Build a moment as `then.db`."""
         file = self.directory / "then.db"
-        return fetch_moment(moment, file, archive=self.archive, decoder=self.decoder, files=PartFiles(), **options)
+        return fetch_restore_point(
+            moment, file, archive=self.archive, decoder=self.decoder, files=AtomicFileSink(), **options
+        )
 
     def run(self, *words: object) -> Done:
         """Run a command on what is stored by now."""

@@ -8,14 +8,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from etcd_dr.domain.objects.plan import Outcome, Planned, Restored
-from etcd_dr.domain.objects.resources import Resource
-from etcd_dr.domain.objects.rules import Word
+from etcd_dr.domain.objects.plan import ObjectOutcome, ObjectRestoreResult, PlannedObject
+from etcd_dr.domain.objects.resources import ApiResource
+from etcd_dr.domain.objects.rules import RestoreApproval
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.errors import ApiSlow, ApiUnreachable
-from etcd_dr.workflows.objects.find import FoundObjects
-from etcd_dr.workflows.objects.plan import RestoreTerms, plan_restore
-from etcd_dr.workflows.objects.restore import RestorePorts, look_again, restore_objects
+from etcd_dr.workflows.objects.find import MatchedObjects
+from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, plan_restore
+from etcd_dr.workflows.objects.restore import ObjectRestorePorts, recheck_created, restore_objects
 from fakes.object_server import VERBS, FakeObjectServer, refusal
 from fakes.objects import document, found
 from fakes.stored_objects import Document
@@ -74,13 +74,13 @@ class ObjectsWorld(World):
         said = live["metadata"]
         self.server.delete(self.server.resource(live["kind"]), said.get("namespace", ""), said["name"], uid=said["uid"])
 
-    def serve(self, what: str, plural: str, *, is_namespaced: bool = False, has_status: bool = False) -> Resource:
+    def serve(self, what: str, plural: str, *, is_namespaced: bool = False, has_status: bool = False) -> ApiResource:
         said = document(what)
-        resource = Resource(*said["apiVersion"].split("/"), said["kind"], plural, is_namespaced, VERBS, has_status)
+        resource = ApiResource(*said["apiVersion"].split("/"), said["kind"], plural, is_namespaced, VERBS, has_status)
         self.server.serve(resource)
         return resource
 
-    def serve_definitions(self) -> Resource:
+    def serve_definitions(self) -> ApiResource:
         return self.serve("CustomResourceDefinition", "customresourcedefinitions")
 
     def fail(self, trouble: str, call: str = "", kind: str = "", **how: Any) -> None:
@@ -91,25 +91,31 @@ class ObjectsWorld(World):
         written = iter(range(1, 1000))
         self.server.after_write = lambda: act() if next(written) == count else None
 
-    def plan(self, *objects: StoredObject, allowed: Word | None = None, puts_back: bool = False) -> tuple[Planned, ...]:
-        terms = RestoreTerms(puts_back=puts_back, allowed=frozenset([allowed] if allowed else []))
-        return plan_restore(FoundObjects(objects, (NAMESPACE,)), server=self.server, terms=terms)
+    def plan(
+        self, *objects: StoredObject, allowed: RestoreApproval | None = None, puts_back: bool = False
+    ) -> tuple[PlannedObject, ...]:
+        terms = ObjectRestoreOptions(revert_changed=puts_back, allowed=frozenset([allowed] if allowed else []))
+        return plan_restore(MatchedObjects(objects, (NAMESPACE,)), server=self.server, options=terms)
 
-    def planned(self, wanted: StoredObject, *others: StoredObject, **terms: Any) -> Planned:
+    def planned(self, wanted: StoredObject, *others: StoredObject, **terms: Any) -> PlannedObject:
         """Return what a plan says of the first object."""
         [planned] = [each for each in self.plan(wanted, *others, **terms) if each.identity == wanted.identity]
         return planned
 
-    def carry_out(self, plan: Sequence[Planned]) -> dict[str, Restored]:
-        ports = RestorePorts(self.server, self.pause, self.context, self.told.append, self.at_once, self.slow_seconds)
-        results = look_again(restore_objects(plan, ports=ports), server=self.server)
+    def carry_out(self, plan: Sequence[PlannedObject]) -> dict[str, ObjectRestoreResult]:
+        ports = ObjectRestorePorts(
+            self.server, self.pause, self.context, self.told.append, self.at_once, self.slow_seconds
+        )
+        results = recheck_created(restore_objects(plan, ports=ports), server=self.server)
         return {str(each.planned.identity): each for each in results}
 
-    def restore(self, *objects: StoredObject, **terms: Any) -> dict[str, Outcome]:
+    def restore(self, *objects: StoredObject, **terms: Any) -> dict[str, ObjectOutcome]:
         return {name: each.outcome for name, each in self.carry_out(self.plan(*objects, **terms)).items()}
 
 
-def not_created(results: dict[str, Restored]) -> str:
+def not_created(results: dict[str, ObjectRestoreResult]) -> str:
     """Return what became of the objects that were not simply created: `waits configmap/a, failed secret/a`."""
     assert results
-    return ", ".join(f"{each.outcome} {name}" for name, each in results.items() if each.outcome is not Outcome.CREATED)
+    return ", ".join(
+        f"{each.outcome} {name}" for name, each in results.items() if each.outcome is not ObjectOutcome.CREATED
+    )

@@ -8,21 +8,21 @@ from datetime import datetime, timedelta
 from pathlib import Path
 from typing import Any
 
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import LocalScratchDirectories
 from etcd_dr.config.cluster import DrillSection, ObjectivesSection, RetentionSection, ScheduleSection
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofOrigin
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationOrigin
 from etcd_dr.errors import StoreFull
-from etcd_dr.operator.controller import ClusterController, first_state
+from etcd_dr.operator.controller import ClusterController, initial_cluster_state
 from etcd_dr.operator.leadership import SoleLeadership
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.status import StatusBoard
 from etcd_dr.ports.context import Cancellation, Context
 from etcd_dr.ports.operator import Leadership
-from etcd_dr.workflows.health.check_health import HealthWatch
+from etcd_dr.workflows.health.check_health import HealthMonitor
 from etcd_dr.workflows.health.count_keys import KeyCounter
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from fakes.clock import UnhurriedClock
@@ -49,12 +49,12 @@ def cluster_scope(
     **more: Any,
 ) -> ClusterScope:
     """Return what a process that has just started works with; `more` are further fields of the scope."""
-    board = StatusBoard([first_state(target, now=world.clock.now(), reading_interval=timedelta(minutes=5))])
+    board = StatusBoard([initial_cluster_state(target, now=world.clock.now(), reading_interval=timedelta(minutes=5))])
     observer = ClusterObserver(world.connector, None, clock=UnhurriedClock(world.clock))
     return ClusterScope(
         target=target,
         archive=world.archive.with_context(context),
-        watch=HealthWatch(cluster="prod", observer=observer, events=context.events),
+        watch=HealthMonitor(cluster="prod", observer=observer, events=context.events),
         context=context,
         board=board,
         metrics=OperatorMetrics(board, leadership=leadership, clock=world.clock),
@@ -99,7 +99,7 @@ class OperatorWorld(World):
             tools=self.tools,
             verified_fraction=0.5,
             counter=KeyCounter(self.connector, clock=self.clock, ignored=("/registry/events/",)),
-            upkeep_ports=self.upkeep_ports,
+            defragmentation_ports=self.upkeep_ports,
         )
         self.board, self.metrics = self.scope.board, self.scope.metrics
         self.controller = ClusterController(self.scope)
@@ -112,7 +112,7 @@ class OperatorWorld(World):
     def look_at_schedule(self, times: int = 1, *, then_seconds: float = 0) -> None:
         """Look at the schedule, note when the next look is to come, and let time pass; so many times."""
         for _ in range(times):
-            again_at = self.controller.look_at_schedule()
+            again_at = self.controller.check_schedule()
             self.looks += [again_at] if again_at is not None else []
             self.clock.advance(then_seconds)
 
@@ -141,7 +141,7 @@ class OperatorWorld(World):
 
     def tools(self, stop: Cancellation) -> GivenToolset:
         """Return what a run works with that `stop` ends."""
-        return replace(self.ports, context=self.context.stopped_by(stop))
+        return replace(self.ports, context=self.context.with_cancellation(stop))
 
 
 class DrillingWorld(OperatorWorld):
@@ -158,14 +158,14 @@ class DrillingWorld(OperatorWorld):
     def tools(self, stop: Cancellation) -> GivenToolset:
         rooms = LocalScratchDirectories(self.rooms)
         return replace(
-            super().tools(stop), files=PartFiles(), directories=rooms, restorer=self.restorer, host=self.host
+            super().tools(stop), files=AtomicFileSink(), directories=rooms, restorer=self.restorer, host=self.host
         )
 
     def lose_identity(self) -> None:
         self.decoder = FakeDecoder()
 
     @property
-    def drilled(self) -> list[ProofOrigin]:
+    def drilled(self) -> list[VerificationOrigin]:
         """From what each drilled snapshot of the store was drilled."""
-        proofs = [s.newest_proofs.get(ProofLevel.RESTORABLE) for s in self.catalogue.snapshots]
+        proofs = [s.newest_verifications.get(VerificationLevel.RESTORABLE) for s in self.catalog.snapshots]
         return [proof.made_from for proof in proofs if proof is not None]

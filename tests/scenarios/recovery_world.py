@@ -20,26 +20,26 @@ from crc32c import crc32c
 
 from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.journal import DirectoryJournal, DirectoryWorkPlaces
-from etcd_dr.adapters.local_files import PartFiles
-from etcd_dr.domain.members.observation import Answer
-from etcd_dr.domain.nodes.etcd import Launch
+from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
+from etcd_dr.adapters.local_files import AtomicFileSink
+from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
-from etcd_dr.domain.recovery.candidate import NOTHING_LOST, Candidate, LostFiles, Way
+from etcd_dr.domain.recovery.candidate import NO_MISSING_COMPANIONS, Candidate, MissingCompanions, RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.new_cluster import expected_ids
-from etcd_dr.domain.recovery.new_cluster_options import Situation
-from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, facts_of
-from etcd_dr.domain.recovery.planner import make_plan
+from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
+from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, extract_plan_facts
+from etcd_dr.domain.recovery.planner import build_plan
 from etcd_dr.errors import Cancelled, EtcdDrError, StepFailed
-from etcd_dr.ports.machine import JournalStore
-from etcd_dr.ports.programs import RestoreOrder
-from etcd_dr.workflows.companions import CompanionOrder
+from etcd_dr.ports.files import JournalStore
+from etcd_dr.ports.programs import MemberRestoreRequest
+from etcd_dr.workflows.companions import CompanionRequest
 from etcd_dr.workflows.journal.store import MirroredJournal, OnEntry, StoreJournal
+from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
-from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts
-from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
+from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.clock import MORNING
 from fakes.control_plane import FakeControlPlane, FakeData, FakeNode
 from fakes.etcd import FakeMember
@@ -59,7 +59,7 @@ class TrueRestorer(FakeRestorer):
     restores: EtcdDatabase | None = None
     """What the source has, where a test has changed it."""
 
-    def _make(self, order: RestoreOrder) -> None:
+    def _make(self, order: MemberRestoreRequest) -> None:
         super()._make(order)
         cluster_id, members = expected_ids(order.initial_cluster, order.token)
         wal = order.data_dir / "member" / "wal"
@@ -88,7 +88,7 @@ def raised_file(database: EtcdDatabase, by: int) -> bytes:
 
 def made_plan(recovery_id: str = "20260820T030000Z-000000000001", *, by: str = ALICE) -> Plan:
     """Return a plan without steps."""
-    chosen = Candidate(way=Way.START, summary="start it", loss=Loss(text="nothing"))
+    chosen = Candidate(way=RecoveryMethod.START, summary="start it", loss=Loss(text="nothing"))
     facts = PlanFacts(cluster_id="c1", standing="may-return", members=())
     origin = {"recovery_id": recovery_id, "made_at": MORNING, "made_by": by, "tool_version": "0"}
     return Plan(cluster="prod", platform="local", chosen=chosen, facts=facts, steps=(), **origin)
@@ -141,15 +141,15 @@ class RecoveryWorld(World):
             node.wipe()
         self.follow()
 
-    def save(self, database: EtcdDatabase | None = None, *, companions: CompanionOrder | None = None) -> None:
+    def save(self, database: EtcdDatabase | None = None, *, companions: CompanionRequest | None = None) -> None:
         """Let the newest snapshot be one of this database, taken before the disaster."""
         if database is not None:
             self.share(database)
             self.restorer.restores = database
         self.start_members()
         self.clock.advance(60)
-        order = SnapshotOrder(reason="on-demand", taken_by="test")
-        self.snapshot = take_snapshot(order, ports=replace(self.ports, companions=companions)).snapshot
+        order = TakeSnapshotRequest(reason="on-demand", taken_by="test")
+        self.snapshot = take_snapshot(order, dependencies=replace(self.ports, companions=companions)).snapshot
         for member in self.cluster.members:
             member.stop()
 
@@ -196,11 +196,11 @@ class RecoveryWorld(World):
             quorum=QuorumStatus.LOST_FOR_GOOD,
             reason="as it is",
             etcd_version="3.5.30",
-            highest_revision_seen=self.database.revision + 500,
+            highest_observed_revision=self.database.revision + 500,
         )
 
     def _member(self, node: FakeNode, member: FakeMember) -> MemberAssessment:
-        sight = node.look(deadline=1.0)
+        sight = node.inspect(deadline=1.0)
         is_wiped = sight.data is None or sight.data.is_empty
         verdict = MemberVerdict.WIPED if is_wiped else MemberVerdict.DOWN
         if node.name in self.added:
@@ -217,7 +217,7 @@ class RecoveryWorld(World):
             verdict=verdict,
             evidence=("seen",),
             can_be_source=not is_wiped,
-            node_state=Answer(sight),
+            node_state=ProbeResult(sight),
             endpoint=member.endpoint,
             version="3.5.30",
         )
@@ -227,14 +227,14 @@ class RecoveryWorld(World):
         """The plan that is carried out: a restore, unless a story assigns or runs another one."""
         return self.restore_plan()
 
-    def restore_plan(self, lost_files: LostFiles = NOTHING_LOST) -> Plan:
-        return self._plan(Way.RESTORE, str(self.snapshot.id), lost_files)
+    def restore_plan(self, lost_files: MissingCompanions = NO_MISSING_COMPANIONS) -> Plan:
+        return self._plan(RecoveryMethod.RESTORE, str(self.snapshot.id), lost_files)
 
-    def rebuild_plan(self, lost_files: LostFiles = NOTHING_LOST) -> Plan:
+    def rebuild_plan(self, lost_files: MissingCompanions = NO_MISSING_COMPANIONS) -> Plan:
         """Return the plan that rebuilds from m1, which has kept its data."""
         if self.plane.node("cp1").data is None:
             self.keep_data_of("cp1")
-        return self._plan(Way.REBUILD, "m1", lost_files)
+        return self._plan(RecoveryMethod.REBUILD, "m1", lost_files)
 
     def join_plan(self, *names: str) -> Plan:
         """Return the plan that starts the other nodes, and these, which were added to the list and never started."""
@@ -242,24 +242,24 @@ class RecoveryWorld(World):
         for node in self.plane.nodes:
             if node.name not in names:
                 self.keep_data_of(node.name)
-        return self._plan(Way.START, "")
+        return self._plan(RecoveryMethod.START, "")
 
     def keep_data_of(self, name: str) -> None:
         """Let this node have the whole database still, with its etcd down."""
         body = self.database.to_bytes()
         self.plane.node(name).data = FakeData(database=body, cluster_id=0xCDF818194E3A8C32, revision=_KEYS)
 
-    def _plan(self, way: Way, target: str, lost_files: LostFiles = NOTHING_LOST) -> Plan:
+    def _plan(self, way: RecoveryMethod, target: str, lost_files: MissingCompanions = NO_MISSING_COMPANIONS) -> Plan:
         self._recoveries = number = self._recoveries + 1
         loss = Loss(revisions=500, text="500 revisions")
         candidate = Candidate(way=way, target=target, summary="restore it", loss=loss)
         recovery_id = f"20260820T04{number:02d}00Z-00000000000{number}"
         origin = PlanOrigin(recovery_id, f"token-{number}", self.clock.now(), ALICE, "0")
-        situation = Situation(self.assessment(), Answer(self.catalogue))
-        return make_plan(situation, candidate, origin=origin, lost_files=lost_files)
+        situation = RecoverySituation(self.assessment(), ProbeResult(self.catalog))
+        return build_plan(situation, candidate, origin=origin, lost_files=lost_files)
 
     def facts_now(self) -> PlanFacts:
-        return facts_of(self.assessment(), snapshot_id=self.plan.facts.snapshot_id)
+        return extract_plan_facts(self.assessment(), snapshot_id=self.plan.facts.snapshot_id)
 
     def recovery_ports(
         self, *, state: str = "state", without_store: bool = False, journal: JournalStore | None = None
@@ -268,15 +268,15 @@ class RecoveryWorld(World):
         root, self.cancellation = self.directory / state / "recoveries", CancellationSwitch()
         here: JournalStore = journal or DirectoryJournal(root)
         return RecoveryPorts(
-            tools=replace(self.ports, restorer=self.restorer, files=PartFiles(), login=self.login),
+            tools=replace(self.ports, restorer=self.restorer, files=AtomicFileSink(), login=self.login),
             etcd=self.admins,
             control_plane=self.plane,
             journal=here if without_store else MirroredJournal(here, StoreJournal(self.archive), self.context),
-            work_places=DirectoryWorkPlaces(root),
+            work_places=LocalWorkDirectories(root),
             pause=self._pause,
             kubernetes=self.kubernetes.open,
             without_store=without_store,
-            limits=RecoveryLimits(look_again_seconds=1.0),
+            limits=RecoveryLimits(poll_interval_seconds=1.0),
         )
 
     def _pause(self, seconds: float) -> None:
@@ -288,7 +288,7 @@ class RecoveryWorld(World):
         self, plan: Plan | None = None, *, ports: RecoveryPorts | None = None, by: str = ALICE, **watching: OnEntry
     ) -> RecoveryOutcome:
         self.plan = plan or self.plan
-        return run_plan(self.plan, ports or self.recovery_ports(), by=by, facts_now=self.facts_now, **watching)
+        return run_plan(self.plan, ports or self.recovery_ports(), by=by, read_facts=self.facts_now, **watching)
 
     def fail(self, plan: Plan | None = None, **how: Any) -> StepFailed:
         """Run, and return the error of the step that fails."""
@@ -303,7 +303,7 @@ class RecoveryWorld(World):
 
     def resume(self, *, state: str = "state", by: str = ALICE, take_over: bool = False) -> RecoveryOutcome:
         ports = self.recovery_ports(state=state)
-        return resume_recovery(self.plan.recovery_id, ports, by=by, take_over=take_over, facts_now=self.facts_now)
+        return resume_recovery(self.plan.recovery_id, ports, by=by, take_over=take_over, read_facts=self.facts_now)
 
     def take_over(self) -> RecoveryOutcome:
         """Resume as another person, on a machine that has only the store."""
@@ -342,7 +342,7 @@ class RecoveryWorld(World):
 
 def _node(name: str, member: str) -> FakeNode:
     urls = (f"https://{member}.example:2380",), (f"https://{member}.example:2379",)
-    return FakeNode(name, launch=Launch(member, "/var/lib/etcd", *urls))
+    return FakeNode(name, launch=LaunchConfig(member, "/var/lib/etcd", *urls))
 
 
 @cache

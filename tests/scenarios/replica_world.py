@@ -53,12 +53,12 @@ class Replica:
         self._numbers, self._work = count(1), ExitStack()
         self.leadership = LeaseLeadership(
             clusters=world.clusters,
-            me=name,
+            replica_name=name,
             leases=self.connection,
             timings=TIMINGS,
             context=fake_context(clock=world.clock, events=self.events, cancellation=self.cancellation),
             now=world.clock.monotonic,
-            look=lambda _: self.looks.append(world.clock.now()),
+            check_schedule=lambda _: self.looks.append(world.clock.now()),
         )
 
     @cached_property
@@ -69,7 +69,7 @@ class Replica:
             prod_target(tripwire=TripwireSection(enabled=False)),
             context=self.context,
             leadership=self.leadership,
-            tools=lambda stop: replace(world.ports, context=self.context.stopped_by(stop), guard=guard),
+            tools=lambda stop: replace(world.ports, context=self.context.with_cancellation(stop), guard=guard),
             arbiter=SlotArbiter(world.archive.with_context(self.context), now=world.clock.monotonic),
             claim_life=LIFE,
         )
@@ -95,7 +95,7 @@ class Replica:
         return [told.fields[field] for told in self.events.of(event)]
 
     def look(self) -> None:
-        again_at = self.controller.look_at_schedule()
+        again_at = self.controller.check_schedule()
         self.looks += [again_at] if again_at is not None else []
 
     def pause(self) -> None:
@@ -146,7 +146,7 @@ class ReplicaWorld(World):
             self.clock.advance(min(TIMINGS.retry_seconds, end - self.clock.monotonic()))
             for replica in self.replicas:
                 if not replica.is_paused:
-                    replica.leadership.round()
+                    replica.leadership.run_round()
             led = [cluster for replica in self.replicas for cluster in replica.led]
             assert len(led) == len(set(led)), f"a cluster has two leaders: {sorted(led)}"
 
@@ -179,5 +179,5 @@ class ReplicaWorld(World):
     @property
     def taken(self) -> str:
         """Who took each committed snapshot, and in which term, oldest first: `a1 b2`; in survival mode `a`."""
-        found = self.catalogue.snapshots
+        found = self.catalog.snapshots
         return " ".join(f"{str(s.id).partition('-')[2][0]}{s.manifest.fencing or ''}" for s in found)

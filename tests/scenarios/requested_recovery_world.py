@@ -17,24 +17,24 @@ from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.config.layers import resolve_all
 from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import KubernetesSection
-from etcd_dr.domain.members.observation import Answer, Observation
-from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer, RecoverySpec
-from etcd_dr.domain.operator.recovery_requests import answer_of, spec_of
-from etcd_dr.domain.operator.requests import Request, RequestKind, RequestOrder
-from etcd_dr.domain.recovery.assessment import Assessment, Gathered, Statement
+from etcd_dr.domain.members.observation import Observation, ProbeResult
+from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails, RecoverySpec
+from etcd_dr.domain.operator.recovery_requests import details_of, spec_of
+from etcd_dr.domain.operator.requests import RequestKind, RequestResource, RequestSpec
+from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, UserDeclaration
 from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import IdentityMissing
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from etcd_dr.operator.recoveries import RecoveryController
-from etcd_dr.operator.requests import RequestParts
+from etcd_dr.operator.requests import RequestDependencies
 from etcd_dr.operator.status import StatusBoard
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Term
 from etcd_dr.wiring.session import ConfiguredSessionDependencies
-from etcd_dr.workflows.recovery.plan import Survey, propose_recovery
-from etcd_dr.workflows.recovery.session import Choice, Look, Session
-from etcd_dr.workflows.recovery.work import RecoveryPorts
+from etcd_dr.workflows.recovery.execution import RecoveryPorts
+from etcd_dr.workflows.recovery.plan import AssessmentResult, propose_recovery
+from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession
 from fakes.leadership import FakeLeadership
 from fakes.request_api import FakeRequestApi
 from fakes.until import until
@@ -48,27 +48,27 @@ encryption: {enabled: false}
 
 
 @dataclass(frozen=True, kw_only=True)
-class WorldSession(Session):
+class WorldSession(RecoverySession):
     world: RequestedRecovery
 
-    def look(self, choice: Choice) -> Look:
-        survey = self._survey(choice.statements)
+    def assess(self, choice: RecoveryChoice) -> RecoveryOverview:
+        survey = self._assess_cluster(choice.statements)
         key_error = IdentityMissing(self.world.key_problem) if self.world.key_problem else None
-        return Look(survey, propose_recovery(survey, options=choice.options), key_error=key_error)
+        return RecoveryOverview(survey, propose_recovery(survey, options=choice.options), key_error=key_error)
 
-    def plan(self, look: Look, options: PlanOptions, chosen: Candidate | None = None) -> Plan:
-        self.world.plan = Session.plan(self, look, options)
+    def plan(self, overview: RecoveryOverview, options: PlanOptions, chosen: Candidate | None = None) -> Plan:
+        self.world.plan = RecoverySession.plan(self, overview, options)
         return self.world.plan
 
     def ports(self) -> RecoveryPorts:
         ports = self.world.recovery_ports(state=self.world.volume)
         return replace(ports, tools=replace(ports.tools, context=self.context))
 
-    def _survey(self, statements: Mapping[str, Statement], trusting: object = None) -> Survey:
+    def _assess_cluster(self, statements: Mapping[str, UserDeclaration], trusting: object = None) -> AssessmentResult:
         now, world = self.context.clock.now(), self.world
         world.happens("look")
-        gathered = Gathered("prod", "pods", now, Observation(now, ()), (), Answer(world.catalogue))
-        return Survey(world.assessment(), gathered)
+        gathered = AssessmentInput("prod", "pods", now, Observation(now, ()), (), ProbeResult(world.catalog))
+        return AssessmentResult(world.assessment(), gathered)
 
 
 class RequestedRecovery(RecoveryWorld):
@@ -91,7 +91,7 @@ class RequestedRecovery(RecoveryWorld):
         self.orders.pop(what, lambda: None)()
 
     def create(self, cluster: str = "prod", **words: object) -> None:
-        self.api.create(RequestOrder(RequestKind.RECOVERY, cluster, "night"))
+        self.api.create(RequestSpec(RequestKind.RECOVERY, cluster, "night"))
         self.say(**words)
 
     def say(self, **words: object) -> None:
@@ -109,7 +109,7 @@ class RequestedRecovery(RecoveryWorld):
         """Let a new process make its rounds until nothing changes."""
         self.processes += 1
         self.ending = CancellationSwitch()
-        parts = RequestParts(
+        parts = RequestDependencies(
             section=KubernetesSection(),
             api=self.api,
             context=self.context,
@@ -121,8 +121,8 @@ class RequestedRecovery(RecoveryWorld):
         )
         self.controller, version = RecoveryController(parts, {"prod": self._session}), ""
         while version != (version := self.hear()):
-            self.controller.look("")
-            self.controller.look("prod")
+            self.controller.reconcile("")
+            self.controller.reconcile("prod")
 
     def hear(self) -> str:
         self.controller.watch._apply(self.request, is_deleted=False)
@@ -139,7 +139,7 @@ class RequestedRecovery(RecoveryWorld):
         self.orders[what] = lambda: (self.say(abort=True), self.hear())
 
     @contextmanager
-    def _session(self, context: Context) -> Iterator[Session]:
+    def _session(self, context: Context) -> Iterator[RecoverySession]:
         [target], state = resolve_all(parse_config(_CONFIG, {}, subject="test")), self.directory / self.volume
         self.session = WorldSession(
             target,
@@ -154,13 +154,13 @@ class RequestedRecovery(RecoveryWorld):
         yield self.session
 
     @property
-    def request(self) -> Request:
+    def request(self) -> RequestResource:
         [found] = self.api.list(RequestKind.RECOVERY).requests
         return found
 
     @property
-    def answer(self) -> RecoveryAnswer:
-        return answer_of(self.request)
+    def answer(self) -> RecoveryResourceDetails:
+        return details_of(self.request)
 
     @property
     def stands(self) -> str:

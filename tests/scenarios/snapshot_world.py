@@ -91,4 +91,4 @@ class SnapshotWorld(World):
 
     def spoil(self, how: str, **where: int) -> None:
         """Let the store `flip_bit`, `truncate` or `lose` the data of the first snapshot."""
-        getattr(self.store, how)(self.layout.data(self.catalogue.snapshots[0].id), **where)
+        getattr(self.store, how)(self.layout.data(self.catalog.snapshots[0].id), **where)

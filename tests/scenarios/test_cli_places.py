@@ -217,6 +217,6 @@ def test_answers_have_the_documented_keys(cli: CommandLine, manifest: Path) -> N
 
 
 def test_every_command_has_its_example() -> None:
-    names = {command.words for command in ROOT.every()} - {"completion", "demo", "operator"}
+    names = {command.full_name for command in ROOT.runnable_commands()} - {"completion", "demo", "operator"}
 
     assert set(examples()) == names | {"error", "doctor over ssh", "docs page", "report file", "restore --dry-run"}

@@ -13,7 +13,7 @@ import pyrage
 import pytest
 
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP
+from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.errors import StoreDenied
 from fakes.etcd_database import EtcdDatabase
 from fakes.loopback import closed_port
@@ -104,7 +104,7 @@ def test_fetched_file_comes_with_the_command_that_restores_it(shelf: Shelf) -> N
     assert command + bump in done.out
     assert words[:4] == ["etcdutl", "snapshot", "restore", str(target)]
     assert (words[4:7], words[8:]) == (["--data-dir", "NEW-DIRECTORY", "--bump-revision"], ["--mark-compacted"])
-    assert int(words[7]) >= LEAST_BUMP, "it grows with the time since the snapshot"
+    assert int(words[7]) >= MIN_BUMP, "it grows with the time since the snapshot"
 
 
 def test_command_that_restores_suits_the_etcd_that_wrote_the_file(shelf: Shelf) -> None:

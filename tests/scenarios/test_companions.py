@@ -8,20 +8,20 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.companions import LocalFiles
+from etcd_dr.adapters.companions import LocalCompanionSource
 from etcd_dr.adapters.kubernetes.encryption import read_keys
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.config.cluster import CompanionsSection
 from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import ConfigError, FileUnreadable, IdentityMissing, SnapshotDamaged, StoreFull, UsageError
 from etcd_dr.ports.context import Cancellation
-from etcd_dr.ports.machine import GatheredFiles
-from etcd_dr.workflows.companions import CompanionOrder, check_companions, extract_companions, read_companions
+from etcd_dr.ports.files import GatheredFiles
+from etcd_dr.workflows.companions import CompanionRequest, check_companions, extract_companions, read_companions
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
-from etcd_dr.workflows.snapshots.removal import delete_objects, line_of
-from etcd_dr.workflows.snapshots.take import SnapshotOrder, SnapshotOutcome, take_snapshot
+from etcd_dr.workflows.snapshots.removal import build_removal_record, delete_objects
+from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import verify_snapshot
 from fakes.codec import FakeDecoder, FakeEncoder
 from fakes.sealed_values import encryption_config, seal
@@ -46,12 +46,16 @@ def world(tmp_path: Path) -> World:
 
 
 def take(world: World, *patterns: object, **settings: bool) -> SnapshotOutcome:
-    order = CompanionOrder([LocalFiles(list(map(str, patterns)))], CompanionsSection.model_validate(settings))
+    order = CompanionRequest(
+        [LocalCompanionSource(list(map(str, patterns)))], CompanionsSection.model_validate(settings)
+    )
     return take_with(world, companions=order)
 
 
 def take_with(world: World, **ports: object) -> SnapshotOutcome:
-    return take_snapshot(SnapshotOrder(reason="on-demand", taken_by="test"), ports=replace(world.ports, **ports))
+    return take_snapshot(
+        TakeSnapshotRequest(reason="on-demand", taken_by="test"), dependencies=replace(world.ports, **ports)
+    )
 
 
 def test_companions_lie_encrypted_beside_the_data_come_back_and_go_with_it(world: World, pki: Path) -> None:
@@ -60,17 +64,17 @@ def test_companions_lie_encrypted_beside_the_data_come_back_and_go_with_it(world
     facts = snapshot.manifest.companions
 
     files = read_companions(world.archive, snapshot.id, facts, decoder=world.decoder)
-    written = extract_companions(files, world.directory / "out", sink=PartFiles())
+    written = extract_companions(files, world.directory / "out", sink=AtomicFileSink())
 
     assert [entry.name for entry in facts.files] == [f"local{pki}/ca.crt", f"local{pki}/ca.key"]
     assert not any(KEY in world.store.body(key) for key in world.store.keys)
     assert [path.read_bytes() for path in written] == [b"public", KEY]
     assert {stat.S_IMODE(path.stat().st_mode) for path in written} == {0o600}
     with pytest.raises(UsageError):
-        extract_companions(files, pki, sink=PartFiles())
+        extract_companions(files, pki, sink=AtomicFileSink())
     with pytest.raises(IdentityMissing):
         read_companions(world.archive, snapshot.id, facts, decoder=FakeDecoder())
-    delete_objects(world.archive, line_of(snapshot, at=world.clock.now(), by="alice", reason=""))
+    delete_objects(world.archive, build_removal_record(snapshot, at=world.clock.now(), by="alice", reason=""))
     assert world.has_left_nothing
 
 
@@ -78,7 +82,7 @@ def test_missing_file_is_a_warning_unless_it_is_required(world: World, pki: Path
     """That is known before the first byte is asked of a member. Else the database is worth having without it."""
     with pytest.raises(FileUnreadable, match="required"):
         take(world, pki / "gone", required=True)
-    assert (world.catalogue.snapshots, world.cluster.calls) == ((), [])
+    assert (world.catalog.snapshots, world.cluster.calls) == ((), [])
 
     outcome = take(world, pki / "ca.key", pki / "gone")
 
@@ -115,7 +119,7 @@ def test_changed_companions_are_found_and_refused(world: World, pki: Path) -> No
     with pytest.raises(SnapshotDamaged):
         read_companions(world.archive, snapshot.id, facts, decoder=world.decoder)
 
-    assert answer.result is ProofResult.FAILED
+    assert answer.result is VerificationResult.FAILED
     verified = world.verify(snapshot)
     assert verified.has_damaged_companions
     assert not verified.is_damaged
@@ -144,8 +148,8 @@ def put(world: World, *values: bytes) -> None:
 
 
 def tried(world: World, *, named: Path | None = None, **bodies: bytes) -> SnapshotOutcome:
-    key_files = KeyFiles(read_keys, LocalFiles([str(named)]) if named else None)
-    return take_with(world, companions=CompanionOrder([Files(**bodies)]) if bodies else None, key_files=key_files)
+    key_files = KeyFiles(read_keys, LocalCompanionSource([str(named)]) if named else None)
+    return take_with(world, companions=CompanionRequest([Files(**bodies)]) if bodies else None, key_files=key_files)
 
 
 def found(outcome: SnapshotOutcome) -> dict[str, tuple[int, int]]:
@@ -185,8 +189,8 @@ def test_key_files_are_tried_and_a_wrong_one_costs_no_snapshot(
     assert found(outcome) == {f"cp{number}": each for number, each in enumerate(opened)}
     is_wrong = any(opens < of for opens, of in opened)
     assert any("enc.yaml" in each for each in outcome.warnings) == bool(outcome.warnings) == is_wrong
-    assert outcome.snapshot.is_proven
-    assert world.catalogue.snapshots[-1].manifest.key_files == outcome.snapshot.manifest.key_files
+    assert outcome.snapshot.is_verified
+    assert world.catalog.snapshots[-1].manifest.key_files == outcome.snapshot.manifest.key_files
 
 
 def test_key_that_was_taken_out_too_early_is_missed(world: World) -> None:
@@ -224,11 +228,11 @@ def test_file_that_is_only_named_is_tried_and_not_stored(world: World, tmp_path:
 def test_verification_tries_the_stored_files_where_it_has_the_key(world: World) -> None:
     """Also of a snapshot that was taken before they were tried; without the key it says what was found then."""
     put(world, seal("aescbc", OLD))
-    untried = take_with(world, companions=CompanionOrder([Files(cp1=WITH_NEW)])).snapshot
+    untried = take_with(world, companions=CompanionRequest([Files(cp1=WITH_NEW)])).snapshot
 
     def verified(decoder: FakeDecoder) -> tuple[KeyFileTrial, ...]:
         ports = replace(world.ports, decoder=decoder, key_files=KeyFiles(read_keys))
-        outcome = verify_snapshot(untried, up_to=ProofLevel.INTACT, ports=ports)
+        outcome = verify_snapshot(untried, up_to=VerificationLevel.INTACT, dependencies=ports)
         assert not outcome.is_damaged
         return outcome.key_files
 

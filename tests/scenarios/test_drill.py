@@ -12,13 +12,18 @@ from typing import Any
 import pytest
 
 from etcd_dr import errors
-from etcd_dr.adapters.companions import LocalFiles
+from etcd_dr.adapters.companions import LocalCompanionSource
 from etcd_dr.adapters.kubernetes.encryption import read_keys
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.scratch import LocalScratchDirectories
 from etcd_dr.config.cluster import DrillSection
-from etcd_dr.domain.changes.choosing import MomentToDrill, moment_by_chance
-from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
+from etcd_dr.domain.changes.selection import DrillRestorePoint, pick_random_restore_point
+from etcd_dr.domain.snapshots.verification import (
+    Verification,
+    VerificationLevel,
+    VerificationOrigin,
+    VerificationResult,
+)
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.snapshots.drill import DrillOutcome, drill_restore
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
@@ -44,11 +49,11 @@ class DrillWorld(SnapshotWorld):
         self.rooms = directory / "rooms"
         self.rooms.mkdir()
 
-    def drill(self, *, key_file: LocalFiles | None = None, **asked: Any) -> DrillOutcome:
+    def drill(self, *, key_file: LocalCompanionSource | None = None, **asked: Any) -> DrillOutcome:
         tools = {"restorer": self.restorer, "host": self.host, "key_files": KeyFiles(read_keys, key_file)}
-        ports = replace(self.ports, files=PartFiles(), directories=LocalScratchDirectories(self.rooms), **tools)
-        asked = {"objective": None, "scratch": None, "moment": None} | asked
-        return drill_restore(self.snapshot, ports=ports, settings=DrillSection(sample_keys=50), **asked)
+        ports = replace(self.ports, files=AtomicFileSink(), directories=LocalScratchDirectories(self.rooms), **tools)
+        asked = {"objective": None, "scratch": None, "restore_point": None} | asked
+        return drill_restore(self.snapshot, dependencies=ports, settings=DrillSection(sample_keys=50), **asked)
 
     def serve_all(self, how: str) -> None:
         getattr(self.host, f"{how}_keys").update(PODS)
@@ -57,9 +62,9 @@ class DrillWorld(SnapshotWorld):
         self.restorer.failures.append(getattr(errors, error)("said the tool"))
 
     @property
-    def kept(self) -> Proof | None:
+    def kept(self) -> Verification | None:
         """What the store remembers of drills of the first snapshot."""
-        return self.catalogue.snapshots[0].newest_proofs.get(ProofLevel.RESTORABLE)
+        return self.catalog.snapshots[0].newest_verifications.get(VerificationLevel.RESTORABLE)
 
 
 @pytest.fixture
@@ -78,7 +83,7 @@ def test_sound_snapshot_is_proven_restorable(world: DrillWorld) -> None:
     assert outcome.is_restorable
     checks = " ".join(each.name for each in outcome.checks)
     assert checks == "stored intact restored started manifest revision hash keys sample"
-    assert (world.catalogue.snapshots[0].level, world.kept) == (ProofLevel.RESTORABLE, outcome.proof)
+    assert (world.catalog.snapshots[0].level, world.kept) == (VerificationLevel.RESTORABLE, outcome.verification)
     assert outcome.record.keys_compared > 30
     assert set(outcome.record.phases) == {"fetching", "verifying", "restoring", "starting", "comparing"}
 
@@ -109,9 +114,13 @@ def test_each_check_alone_fails_the_proof_which_is_kept_as_evidence(world: Drill
     outcome = bend(world, orders).drill()
 
     failed = [each.name for each in outcome.checks if each.passed is False]
-    assert (outcome.proof.result, world.kept.result, check in failed) == (ProofResult.FAILED, ProofResult.FAILED, True)
-    assert any(finding.startswith(f"drill.{check}") for finding in outcome.proof.findings)
-    assert world.catalogue.snapshots[0].is_damaged
+    assert (outcome.verification.result, world.kept.result, check in failed) == (
+        VerificationResult.FAILED,
+        VerificationResult.FAILED,
+        True,
+    )
+    assert any(finding.startswith(f"drill.{check}") for finding in outcome.verification.findings)
+    assert world.catalog.snapshots[0].is_damaged
     assert check != "stored" or (failed, world.restorer.orders) == (["stored"], [])
 
 
@@ -141,7 +150,7 @@ def test_key_file_that_opens_no_secret_is_told_and_fails_no_drill(world: DrillWo
     world.snapshot = world.take().snapshot
     (tmp_path / "enc.yaml").write_bytes(encryption_config(("aescbc", "key1", bytes(range(32)))))
 
-    outcome = world.drill(key_file=LocalFiles([str(tmp_path / "enc.yaml")]))
+    outcome = world.drill(key_file=LocalCompanionSource([str(tmp_path / "enc.yaml")]))
 
     assert ([(each.opened, each.tried) for each in outcome.key_files], outcome.is_restorable) == ([(0, 1)], True)
 
@@ -156,7 +165,7 @@ WITHSTOOD = {
 def test_drill_passes_all_the_same(world: DrillWorld, orders: str, not_recorded: str | None) -> None:
     outcome = bend(world, orders).drill()
 
-    assert (outcome.is_restorable, outcome.not_recorded) == (True, not_recorded)
+    assert (outcome.is_restorable, outcome.store_error_message) == (True, not_recorded)
 
 
 def test_slow_drill_passes_and_is_told_against_the_objective(world: DrillWorld) -> None:
@@ -181,12 +190,12 @@ def test_scratch_copy_is_drilled_without_fetching(world: DrillWorld, tmp_path: P
     outcome = world.drill(scratch=plain)
 
     assert outcome.is_restorable
-    assert outcome.proof.made_from is ProofOrigin.SCRATCH
+    assert outcome.verification.made_from is VerificationOrigin.SCRATCH
     assert outcome.record.rto_seconds is None
     assert plain.exists()
 
 
-def recorded_moment(world: DrillWorld) -> MomentToDrill:
+def recorded_moment(world: DrillWorld) -> DrillRestorePoint:
     """Let two changes and another snapshot come behind the first one, and return a moment between them."""
     database = world.database
     log = RecordedLog(world.archive, world.snapshot, database, encoder=world.encoder)
@@ -199,28 +208,28 @@ def recorded_moment(world: DrillWorld) -> MomentToDrill:
     world.share(database)
     world.take()
     log.store(until=world.clock.now())
-    found = moment_by_chance(world.catalogue, read_change_log(world.archive), random.Random(1))
+    found = pick_random_restore_point(world.catalog, read_change_log(world.archive), random.Random(1))
     assert found is not None
-    assert world.snapshot.manifest.database.revision < (found.moment.revision or 0) <= place
+    assert world.snapshot.manifest.database.revision < (found.restore_point.revision or 0) <= place
     return found
 
 
 def test_moment_between_two_snapshots_is_tried_beside_the_first(world: DrillWorld) -> None:
     """And the log leads to the hash of the second one. The proof is of the first, with all that older versions read."""
-    outcome = world.drill(moment=recorded_moment(world))
+    outcome = world.drill(restore_point=recorded_moment(world))
 
     tried = world.kept.drill.moment
     assert (outcome.is_restorable, len(world.restorer.orders)) == (True, 2)
-    assert (tried.result, tried.compared_with) == (ProofResult.PASSED, str(world.catalogue.snapshots[1].id))
+    assert (tried.result, tried.compared_with) == (VerificationResult.PASSED, str(world.catalog.snapshots[1].id))
 
 
 def test_log_that_leads_nowhere_refutes_no_snapshot(world: DrillWorld) -> None:
     moment = recorded_moment(world)
-    segment = moment.moment.segments[0]
-    world.store.flip_bit(f"{world.layout.stretch(segment.stretch)}{segment.name}", offset=-1)
+    segment = moment.restore_point.segments[0]
+    world.store.flip_bit(f"{world.layout.recording(segment.recording_id)}{segment.name}", offset=-1)
 
-    outcome = world.drill(moment=moment)
+    outcome = world.drill(restore_point=moment)
 
     assert outcome.is_restorable
-    assert outcome.failed_moment is not None
-    assert not world.catalogue.snapshots[0].is_damaged
+    assert outcome.failed_restore_point is not None
+    assert not world.catalog.snapshots[0].is_damaged

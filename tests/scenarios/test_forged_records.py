@@ -16,18 +16,24 @@ import pytest
 
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.signatures import NOT_ASKED, Standing
-from etcd_dr.domain.snapshots.catalogue import Attestation, NewestSnapshots
+from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureStatus
+from etcd_dr.domain.snapshots.catalog import Attestation, NewestSnapshots
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, EarlierSnapshot
-from etcd_dr.domain.snapshots.pin import KeyFall, Pin
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofName, ProofResult
+from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationName, VerificationResult
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from etcd_dr.ports.signatures import NoSignatures
-from etcd_dr.workflows.archive import Archive, ReadRecord
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.snapshots.removal import acknowledge_vanished, bare_line, delete_snapshot, list_lines, read_lines
+from etcd_dr.workflows.archive import Archive, LoadedRecord
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.removal import (
+    acknowledge_vanished,
+    build_minimal_removal_record,
+    delete_snapshot,
+    list_removal_records,
+    read_removal_records,
+)
 from etcd_dr.workflows.snapshots.sweep import sweep_uploads
-from fakes.catalogue import moment, snapshot
+from fakes.catalog import moment, snapshot
 from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.object_store import FakeObjectStore
@@ -75,12 +81,16 @@ class OpenBucket(Bucket):
         data.write_bytes(data.read_bytes()[::-1])
 
     def litter(self, which: str) -> None:
-        for each in ("vouched.json", "pin.json", f"proofs/{ProofName(ProofLevel.INTACT, datetime.now(UTC), '0' * 12)}"):
+        for each in (
+            "vouched.json",
+            "pin.json",
+            f"proofs/{VerificationName(VerificationLevel.INTACT, datetime.now(UTC), '0' * 12)}",
+        ):
             (self.folder(which) / each).write_bytes(b" " * (MAX_MANIFEST_BYTES + 1))
 
     def vouch(self, *, by: str) -> None:
         said = Attestation(at=NOON, by="owner", objects={"manifest.json": f"sha256:{self.manifest('forged').digest}"})
-        self.archive(signing=getattr(self, by)).write(LAYOUT.vouched(self.id_of("forged")), said)
+        self.archive(signing=getattr(self, by)).write(LAYOUT.attestation(self.id_of("forged")), said)
 
     def _forged_as_the_owners(self) -> EarlierSnapshot:
         self.forge()
@@ -97,14 +107,14 @@ class OpenBucket(Bucket):
 
     def explain_loss(self, *, of: str, by: str) -> None:
         """Put the line of a removal in the place of the middle one's."""
-        archive, key = self.archive(signing=getattr(self, by)), LAYOUT.removed_line(self.id_of(of))
-        archive.write(key, bare_line(archive, self.id_of(of), by="owner", reason="retention"))
+        archive, key = self.archive(signing=getattr(self, by)), LAYOUT.removal_record(self.id_of(of))
+        archive.write(key, build_minimal_removal_record(archive, self.id_of(of), by="owner", reason="retention"))
         (self.directory / "store" / key).rename(self.place(f"removed/{self.middle}.json"))
 
     def prove(self, which: str, result: str, *, minutes: int, by: str = "owner") -> None:
         at = datetime.now(UTC) + timedelta(minutes=minutes)  # after those that were made with the bucket
-        proof = snapshot(at).newest_proofs[ProofLevel.INTACT].replace(result=ProofResult(result))
-        key = f"{LAYOUT.proofs(self.id_of(which))}{ProofName(proof.level, at, '0' * 12)}"
+        proof = snapshot(at).newest_verifications[VerificationLevel.INTACT].replace(result=VerificationResult(result))
+        key = f"{LAYOUT.verifications(self.id_of(which))}{VerificationName(proof.level, at, '0' * 12)}"
         self.archive(signing=getattr(self, by, None)).write(key, proof)
 
     def borrow_proof(self, which: str, *, of: str) -> None:
@@ -158,7 +168,7 @@ FORGERIES = {
 def test_what_somebody_else_writes_is_never_restored_and_hides_nothing(
     bucket: OpenBucket, orders: str, latest: int | None, unsigned: int, unreadable: int, vanished: str
 ) -> None:
-    found = bend(bucket, orders).catalogue()
+    found = bend(bucket, orders).catalog()
 
     assert (bucket.latest(), len(found.unsigned), len(found.unreadable)) == (latest, unsigned, unreadable)
     assert [each.snapshot_id for each in found.vanished] == ([getattr(bucket, vanished)] if vanished else [])
@@ -174,28 +184,28 @@ def test_where_nobody_is_trusted_by_name_the_forgery_is_the_latest(bucket: OpenB
 def test_after_a_look_one_snapshot_is_believed_and_nothing_that_it_names(bucket: OpenBucket) -> None:
     """A process that runs on remembers a record's signature, and not that nobody had looked at it."""
     archive = bend(bucket, "forge_chain").archive()
-    assert len(read_catalogue(archive).unsigned) == 2
+    assert len(read_catalog(archive).unsigned) == 2
 
     bucket.vouch(by="owner")
 
-    for found in (read_catalogue(archive), bucket.catalogue()):
-        assert (found.snapshots[-1].id, found.snapshots[-1].vouching.signer) == (bucket.id_of("forged"), "owner")
+    for found in (read_catalog(archive), bucket.catalog()):
+        assert (found.snapshots[-1].id, found.snapshots[-1].signature.signer) == (bucket.id_of("forged"), "owner")
         assert len(found.unsigned) == 1
     (bucket.folder("forged") / "vouched.json").unlink()
-    assert len(read_catalogue(archive).unsigned) == 2
+    assert len(read_catalog(archive).unsigned) == 2
 
 
 def test_keys_change_by_a_list_of_two(bucket: OpenBucket) -> None:
     """While both are named everything counts; what only a removed key signed is nobody's, and its loss no finding."""
     newer = bucket.save(33, by="mallory")
 
-    both = bucket.catalogue(trusting=[bucket.owner, bucket.mallory])
+    both = bucket.catalog(trusting=[bucket.owner, bucket.mallory])
     bucket.lose(bucket.middle)
-    one = bucket.catalogue(trusting=[bucket.mallory])
+    one = bucket.catalog(trusting=[bucket.mallory])
 
     assert ([str(each.id) for each in both.snapshots][-1], both.unsigned, both.vanished) == (newer, (), ())
     assert [str(each.id) for each in one.snapshots] == [newer]
-    assert {each.vouching.standing for each in one.unsigned} == {Standing.UNTRUSTED}
+    assert {each.signature.status for each in one.unsigned} == {SignatureStatus.UNTRUSTED}
     assert one.vanished == ()
 
 
@@ -205,19 +215,19 @@ def test_loss_of_the_newest_is_known_to_those_who_follow(bucket: OpenBucket) -> 
     bucket.save(33)
     bucket.place("newest.json").write_bytes(b"{}")
 
-    assert [each.snapshot_id for each in bucket.catalogue().vanished] == [bucket.newest]
+    assert [each.snapshot_id for each in bucket.catalog().vanished] == [bucket.newest]
 
 
 def test_old_newest_hides_the_last_loss_from_all_but_those_who_had_seen_it(bucket: OpenBucket) -> None:
     """This is what somebody can do who kept a copy: an operator that runs on tells of it, a command that begins now cannot."""
     archive, before = bucket.archive(), bucket.place("newest.json").read_bytes()
     latest = bucket.save(33)
-    read_catalogue(archive)
+    read_catalog(archive)
     bucket.lose(latest)
     bucket.place("newest.json").write_bytes(before)
 
-    assert bucket.catalogue().vanished == ()
-    assert [each.snapshot_id for each in read_catalogue(archive).vanished] == [latest]
+    assert bucket.catalog().vanished == ()
+    assert [each.snapshot_id for each in read_catalog(archive).vanished] == [latest]
 
 
 def test_snapshot_that_comes_while_others_are_listed_has_not_vanished(bucket: OpenBucket) -> None:
@@ -234,7 +244,7 @@ def test_snapshot_that_comes_while_others_are_listed_has_not_vanished(bucket: Op
             yield from list(store.list(prefix))
             added.append(bucket.save(33))
 
-    found = read_catalogue(Archive(cast("ObjectStore", Slow()), LAYOUT, fake_context()))
+    found = read_catalog(Archive(cast("ObjectStore", Slow()), LAYOUT, fake_context()))
 
     assert len(found.snapshots) == 3
     assert (len(added), found.vanished) == (1, ())
@@ -245,32 +255,32 @@ def test_what_was_removed_on_purpose_has_not_vanished(bucket: OpenBucket) -> Non
     bucket.lose("newest")
     acknowledge_vanished(bucket.archive(signing=bucket.owner), SnapshotId.parse(bucket.newest), by="alice")
 
-    [line] = read_lines(bucket.archive(), list_lines(bucket.archive()))
+    [line] = read_removal_records(bucket.archive(), list_removal_records(bucket.archive()))
 
-    assert bucket.catalogue().vanished == ()
-    assert (line.removed.id, line.removed.removed_by, line.vouching.signer) == (bucket.newest, "alice", "owner")
+    assert bucket.catalog().vanished == ()
+    assert (line.removed.id, line.removed.removed_by, line.signature.signer) == (bucket.newest, "alice", "owner")
 
 
 def test_removal_is_known_for_as_long_as_a_snapshot_names_the_removed_one(bucket: OpenBucket) -> None:
     """Yearly snapshots outlive the lines of their neighbours, and their names must raise no alarm then."""
     context = fake_context(clock=FakeClock(datetime.now(UTC) + 500 * DAY))
     archive = bucket.archive(signing=bucket.owner).with_context(context)
-    for each in bucket.catalogue().snapshots[:2]:
-        delete_snapshot(archive, each, bucket.catalogue(), force=True)
+    for each in bucket.catalog().snapshots[:2]:
+        delete_snapshot(archive, each, bucket.catalog(), force=True)
 
     sweep_uploads(archive, grace=DAY)
 
-    assert bucket.catalogue().vanished == ()
+    assert bucket.catalog().vanished == ()
     assert [each.name for each in bucket.place("removed").iterdir()] == [f"{bucket.middle}.json"]
 
 
 def test_pin_of_a_stranger_keeps_a_snapshot_and_raises_no_alarm(bucket: OpenBucket) -> None:
     """Keeping does no harm; an alarm about lost keys would make people recover."""
-    fall = KeyFall(keys_before=1000, before_at=NOON, keys_after=1, at=NOON)
+    fall = KeyCountDrop(keys_before=1000, before_at=NOON, keys_after=1, at=NOON)
     pin = Pin(at=NOON, by="tripwire", fall=fall)
     bucket.archive().write(LAYOUT.pin(SnapshotId.parse(bucket.old)), pin, if_absent=True)
 
-    [oldest, *_] = bucket.catalogue().snapshots
+    [oldest, *_] = bucket.catalog().snapshots
 
     assert oldest.pin == pin.replace(fall=None)
 
@@ -303,19 +313,19 @@ def test_signature_of_a_manifest_is_checked_with_stock_programs(bucket: OpenBuck
 
 def test_every_field_of_a_record_is_in_the_reference() -> None:
     """After a change of a model: make pages"""
-    assert records_page.PAGE.read_text("utf-8") == records_page.page()
+    assert records_page.PAGE.read_text("utf-8") == records_page.render_page()
 
 
 class _JudgedMeanwhile(NoSignatures):
     """Another thread judges the record between two steps of the first one."""
 
-    read: ReadRecord[Pin] | None = None
+    read: LoadedRecord[Pin] | None = None
 
     @property
-    def are_asked_for(self) -> bool:  # type: ignore[override]
+    def are_required(self) -> bool:  # type: ignore[override]
         read, self.read = self.read, None
         if read is not None:
-            read.judge()
+            read.check_signature()
         return True
 
 
@@ -328,4 +338,4 @@ def test_two_threads_may_judge_one_record_at_once() -> None:
     assert read.record.by == "me"
     store.signatures, signatures.read = signatures, read
 
-    assert read.judge() == NOT_ASKED
+    assert read.check_signature() == SIGNATURE_NOT_CHECKED

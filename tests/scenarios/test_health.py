@@ -8,12 +8,12 @@ from __future__ import annotations
 from dataclasses import replace
 from datetime import timedelta
 
-from etcd_dr.domain.cluster import Alarm, id_text
+from etcd_dr.domain.cluster import Alarm, format_etcd_id
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.errors import Failure
-from etcd_dr.workflows.health.check_health import LONGEST_FIRST_LOOK_SECONDS, SECOND_LOOK_AFTER_SECONDS
-from fakes.catalogue import catalogue_of, snapshot
+from etcd_dr.workflows.health.check_health import MAX_FIRST_CHECK_SECONDS, RECHECK_AFTER_SECONDS
+from fakes.catalog import catalog_of, snapshot
 from fakes.clock import MORNING
 from fakes.health_round import told
 from rows import bend, rows
@@ -191,8 +191,8 @@ def test_peer_certificates_are_looked_at_once_an_hour_and_remembered() -> None:
 
 def test_snapshots_age_with_the_schedule_and_the_store_may_be_away() -> None:
     world = HealthWorld()
-    taken = snapshot(MORNING, revision=1, cluster_id=id_text(world.cluster.cluster_id))
-    facts = SnapshotFacts("s3://b", catalogue_of(taken), interval=timedelta(hours=6))
+    taken = snapshot(MORNING, revision=1, cluster_id=format_etcd_id(world.cluster.cluster_id))
+    facts = SnapshotFacts("s3://b", catalog_of(taken), interval=timedelta(hours=6))
 
     found = [told(world.round(after=hours * 3600, stored=facts).findings) for hours in (0, 9, 3)]
     away = world.round(stored=replace(facts, failure=Failure("store.unreachable", "no route to host")))
@@ -231,15 +231,15 @@ def test_one_call_makes_a_second_round_where_only_two_can_tell(
         pauses.append(seconds)
         bend(world, f"clock.advance {seconds}; {meanwhile}")
 
-    assert told(world.watch.look(pause=pause).findings) == findings
-    assert pauses == ([] if meanwhile is None else [SECOND_LOOK_AFTER_SECONDS])
+    assert told(world.watch.check(pause=pause).findings) == findings
+    assert pauses == ([] if meanwhile is None else [RECHECK_AFTER_SECONDS])
 
 
 def test_slow_first_look_is_the_only_one() -> None:
     """Monitoring ends a check that takes longer than it allows."""
     world, pauses = bend(HealthWorld(), "cluster.m3.revision=993"), list[float]()
-    world.probe.own_certificates = lambda: world.clock.advance(LONGEST_FIRST_LOOK_SECONDS + 0.1) or world.probe.own
+    world.probe.local_certificates = lambda: world.clock.advance(MAX_FIRST_CHECK_SECONDS + 0.1) or world.probe.own
 
-    report = world.watch.look(pause=pauses.append)
+    report = world.watch.check(pause=pauses.append)
 
     assert (told(report.findings), pauses) == ("warning members.diverged", [])

@@ -45,7 +45,7 @@ def test_member_nobody_configured_is_asked_at_its_own_url() -> None:
 
     report, later = world.round(), bend(world, "stop m3").round()
 
-    assert [(m.answers, m.is_configured) for m in report.members if m.label == "m3"] == [(True, False)]
+    assert [(m.is_reachable, m.is_configured) for m in report.members if m.label == "m3"] == [(True, False)]
     assert (report.quorum.tolerance, report.findings) == (1, ())
     assert [each.member for each in later.by_code("member.unreachable")] == ["m3"]
 
@@ -53,7 +53,7 @@ def test_member_nobody_configured_is_asked_at_its_own_url() -> None:
 def test_member_nobody_configured_is_left_alone_where_that_is_wanted() -> None:
     """Then it is told that nobody watches it."""
     cluster = FakeCluster.of_three()
-    world = HealthWorld(cluster, endpoints=cluster.endpoints[:2], options=ObserveOptions(asks_unconfigured=False))
+    world = HealthWorld(cluster, endpoints=cluster.endpoints[:2], options=ObserveOptions(probe_unconfigured=False))
 
     report = world.round()
 

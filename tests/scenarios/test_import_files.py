@@ -20,16 +20,16 @@ from zstandard import compress as zstd
 from etcd_dr import errors
 from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
 from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.external_backups.file_kind import FileFormat, InspectedFile
 from etcd_dr.domain.snapshots.manifest import TopologyMember
-from etcd_dr.domain.snapshots.proof import ProofLevel
-from etcd_dr.domain.snapshots.selection import parse_moment, select
+from etcd_dr.domain.snapshots.selection import parse_time_selector, select
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.watched.file_kind import FileFormat, InspectedFile
+from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import SnapshotDamaged, UnsupportedFormat
-from etcd_dr.workflows.watched.import_file import ImportOrder, ImportOutcome, import_file, import_object
-from etcd_dr.workflows.watched.unwrap import inspect_file
+from etcd_dr.workflows.external_backups.import_file import ImportOutcome, ImportRequest, import_file, import_object
+from etcd_dr.workflows.external_backups.unwrap import inspect_file
 from fakes.backup_files import flipped, snapshot_bytes, tarred, zipped
-from fakes.catalogue import moment, snapshot
+from fakes.catalog import moment, snapshot
 from fakes.codec import FakeEncoder
 from fakes.etcd_database import EtcdDatabase
 from fakes.toolset import GivenToolset
@@ -60,13 +60,13 @@ class ImportWorld(World):
         return path
 
     def inspect(self, path: Path, **options: int) -> InspectedFile:
-        return inspect_file(path, ports=self._opening, **options)
+        return inspect_file(path, dependencies=self._opening, **options)
 
     def import_file(self, path: Path, **order: object) -> ImportOutcome:
-        return import_file(path, ImportOrder(taken_by="ops@test", **order), self.catalogue, ports=self._opening)
+        return import_file(path, ImportRequest(taken_by="ops@test", **order), self.catalog, dependencies=self._opening)
 
     def import_object(self, key: str) -> ImportOutcome:
-        return import_object(key, ImportOrder(taken_by="ops@test"), self.catalogue, ports=self._opening)
+        return import_object(key, ImportRequest(taken_by="ops@test"), self.catalog, dependencies=self._opening)
 
     def refuses(self, path: Path, error: type[errors.EtcdDrError], **order: object) -> errors.EtcdDrError:
         """Return the error that an import ends with, which leaves nothing behind."""
@@ -135,11 +135,11 @@ def test_same_database_arrives_proven(world: ImportWorld, name: str, body: bytes
 
     outcome = world.import_file(file)
 
-    [found] = world.catalogue.snapshots
+    [found] = world.catalog.snapshots
     manifest, source = found.manifest, found.manifest.source
-    assert (outcome.is_new, found.is_proven) == (True, True)
+    assert (outcome.is_new, found.is_verified) == (True, True)
     assert ",".join(outcome.layers) == manifest.labels["import.layers"] == layers
-    assert {proof.level for proof in found.proofs} == {ProofLevel.STORED, ProofLevel.INTACT}
+    assert {proof.level for proof in found.verifications} == {VerificationLevel.STORED, VerificationLevel.INTACT}
     assert (manifest.plain_digest, manifest.trailer_digest) == (DIGEST, Digest.of_sha256(PLAIN[-32:]))
     assert (source.kind, source.platform, source.original_name) == ("import", platform, name)
     assert (manifest.database.revision, manifest.database.live_keys) == (301, 300)
@@ -194,9 +194,9 @@ def test_old_backup_never_becomes_the_newest(world: ImportWorld) -> None:
 
     assert caught.value.subject == "old backup.db"
     assert f"etcd-dr snapshot import --taken-at TIME '{file}'" in caught.value.next_step
-    assert len(world.catalogue.snapshots) == 1
+    assert len(world.catalog.snapshots) == 1
     assert world.import_file(file, taken_at=TAKEN).is_new
-    assert world.catalogue.newest.manifest.database.revision == 900
+    assert world.catalog.newest.manifest.database.revision == 900
 
 
 def test_old_backup_that_came_first_is_overtaken(world: ImportWorld) -> None:
@@ -204,8 +204,8 @@ def test_old_backup_that_came_first_is_overtaken(world: ImportWorld) -> None:
     old = world.import_file(world.file(changed_at=NOON)).snapshot
     newer = world.plant(snapshot("2026-08-20 03:00", revision=900))
 
-    assert [each.id for each in world.catalogue.snapshots] == [old.id, newer.id]
-    assert select(world.catalogue, parse_moment("2026-08-20T12:00Z")).snapshot == world.catalogue.newest
+    assert [each.id for each in world.catalog.snapshots] == [old.id, newer.id]
+    assert select(world.catalog, parse_time_selector("2026-08-20T12:00Z")).snapshot == world.catalog.newest
 
 
 def test_same_database_is_imported_once_unless_its_copy_is_damaged(world: ImportWorld) -> None:
@@ -216,12 +216,12 @@ def test_same_database_is_imported_once_unless_its_copy_is_damaged(world: Import
     dated = world.import_file(world.file(), taken_at=TAKEN)
     assert [(each.is_new, each.snapshot.id) for each in (*again, dated)] == [(False, first.id)] * 3
     assert f"etcd-dr snapshot delete {first.id}" in dated.warnings[-1]
-    assert len(world.catalogue.snapshots) == 1
+    assert len(world.catalog.snapshots) == 1
 
     world.store.flip_bit(world.layout.data(first.id), offset=100)
     world.verify(first)
     repaired = world.import_file(world.file())
-    assert (repaired.is_new, repaired.snapshot.id) == (True, world.catalogue.newest_proven.id)
+    assert (repaired.is_new, repaired.snapshot.id) == (True, world.catalog.newest_verified.id)
 
 
 def test_database_without_a_trailer_gets_one(world: ImportWorld) -> None:
@@ -232,7 +232,7 @@ def test_database_without_a_trailer_gets_one(world: ImportWorld) -> None:
     assert (manifest.plain_digest, manifest.database.size_bytes) == (DIGEST, len(PLAIN))
     assert manifest.labels["import.trailer"] == "appended"
     assert "no checksum" in "".join(outcome.warnings)
-    assert "appended" in outcome.snapshot.proofs[1].detail
+    assert "appended" in outcome.snapshot.verifications[1].detail
 
 
 @rows("body", {"a snapshot": PLAIN, "a database": RAW, "one that grew ahead of its pages": RAW + bytes(16 << 10)})
@@ -242,8 +242,8 @@ def test_what_was_imported_verifies_from_the_store(world: ImportWorld, body: byt
     assert (outcome.layers, world.progress.phases[:1]) == ((), ["hashing"])
     assert world.progress.count_bytes >= len(body)
     verified = world.verify(outcome.snapshot)
-    assert not any((verified.is_damaged, verified.not_made))
-    assert verified.snapshot.level is ProofLevel.INTACT
+    assert not any((verified.is_damaged, verified.skipped))
+    assert verified.snapshot.level is VerificationLevel.INTACT
 
 
 OBJECTS = {
@@ -404,7 +404,7 @@ STATES = {
     "nor one of a delta": (DELTA, PLAIN, FileFormat.SNAPSHOT, True, True),
     "a raw database needs --skip-hash-check": ("db", RAW, FileFormat.DATABASE, True, False),
     "a bit flipped": ("backup.db", flipped(PLAIN, MIDDLE), FileFormat.SNAPSHOT, False, False),
-    "a part of the trailer is lost": ("backup.db", PLAIN[:-5], FileFormat.CUT_DATABASE, False, False),
+    "a part of the trailer is lost": ("backup.db", PLAIN[:-5], FileFormat.TRUNCATED_DATABASE, False, False),
 }
 
 

@@ -17,22 +17,22 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.manual import Manual
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.distributions import K3S, Server
-from etcd_dr.domain.readiness.kit import KitArchive, KitCheck, KitFacts, KitFile, KitResult, worst
-from etcd_dr.domain.readiness.recovery_page import recovery_page
+from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
+from etcd_dr.domain.readiness.kit import KitArchive, KitCheck, KitFacts, KitFile, KitResult, worst_result
+from etcd_dr.domain.readiness.recovery_page import render_recovery_page
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import RecoveryLock
-from etcd_dr.domain.snapshots.keys import NO_KEYS, KeysAtHand, needed_keys
+from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys, needed_keys
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, TopologyMember
 from etcd_dr.errors import EtcdDrError, NodeUnreachable, StoreMisconfigured, StoreUnreachable, ToolFailed, UsageError
 from etcd_dr.hints import hint_commands
 from etcd_dr.ports.programs import StartedProgram
 from etcd_dr.workflows.journal.lock import lock_key
 from etcd_dr.workflows.nodes.access import check_node_access
-from etcd_dr.workflows.readiness.kit import KitPorts, check_files, check_kit, make_kit
+from etcd_dr.workflows.readiness.kit import KitPorts, check_files, check_kit, create_kit
 from fakes.changes import RecordedLog
 from fakes.clock import MORNING
 from fakes.codec import FakeDecoder, FakeEncoder
@@ -84,9 +84,9 @@ class KitWorld(World):
         self.facts = KitFacts(
             cluster="prod",
             store_url="s3://bucket/backups/v1/prod/",
-            store_said="'s3://bucket/backups/v1/prod/?endpoint=https://s3.example'",
-            made_at=MORNING,
-            made_by="test",
+            store_argument="'s3://bucket/backups/v1/prod/?endpoint=https://s3.example'",
+            created_at=MORNING,
+            created_by="test",
             tool_version="1.0",
             recipients=("age1alice",),
             is_encrypted=True,
@@ -95,12 +95,12 @@ class KitWorld(World):
             snapshot_id=str(self.snapshot.id),
             topology=self.snapshot.manifest.topology,
         )
-        make_kit(self.facts, "clusters: []\n", self.kit, sink=PartFiles(), program=self.program)
+        create_kit(self.facts, "clusters: []\n", self.kit, sink=AtomicFileSink(), program=self.program)
 
     def hold(self, *identities: str, upcoming: str = "") -> None:
         """Have these keys at hand, and know of a recipient that the next snapshots are for."""
         self.decoder = FakeDecoder(identities=identities)
-        self.keys = KeysAtHand(frozenset(identities), next_recipients=frozenset(upcoming.split()))
+        self.keys = AvailableKeys(frozenset(identities), next_recipients=frozenset(upcoming.split()))
 
     def rotate(self, recipient: str) -> None:
         self.encoder = FakeEncoder(recipients=(recipient,))
@@ -146,7 +146,7 @@ class KitWorld(World):
             start_program=self.program.started,
             check_nodes=lambda: check_node_access(self.plane) if self.plane else (),
             interval=timedelta(hours=self.interval_hours) or None,
-            keys_at_hand=self.keys,
+            available_keys=self.keys,
         )
         return {each.name: each for each in check_kit(self.kit, ports=ports)}
 
@@ -162,7 +162,7 @@ def test_whole_kit_passes_but_for_the_drill_that_nobody_made_and_nothing_is_writ
     assert list(world.store.list("")) == before
 
 
-PASSED, WARNING, FAILED, LEFT_OUT = KitResult.PASSED, KitResult.WARNING, KitResult.FAILED, KitResult.LEFT_OUT
+PASSED, WARNING, FAILED, LEFT_OUT = KitResult.PASSED, KitResult.WARNING, KitResult.FAILED, KitResult.SKIPPED
 CHECKS = {
     "without a store the tools are asked for all the same": ("lose_store", {"store": FAILED}),
     "a store that can only be read": ("forbid_writing", {"lock": WARNING}),
@@ -231,7 +231,7 @@ def test_sums_are_those_that_sha256sum_reads_and_changed_or_missing_files_are_to
 
 def test_kit_is_never_made_over_an_older_one(world: KitWorld) -> None:
     with pytest.raises(UsageError):
-        make_kit(world.facts, "", world.kit, sink=PartFiles())
+        create_kit(world.facts, "", world.kit, sink=AtomicFileSink())
 
 
 HOSTILE = TopologyMember(id="1", name="m1'; rm -rf /;'\n", peer_urls=("https://a",), client_urls=("|`x`",))
@@ -244,7 +244,7 @@ PAGES = {
         ["rm -rf /;\n"],
     ),
     "k3s has its token and its own commands": (
-        {"server": Server(K3S)},
+        {"server": DistributionServer(K3S)},
         ["`/var/lib/rancher/k3s/server/token`", "k3s server --cluster-reset --etcd-s3=false"],
         ["--data-dir NEW-DIRECTORY"],
     ),
@@ -270,7 +270,7 @@ PAGES = {
 
 @rows("changed, said, unsaid", PAGES)
 def test_page_says(world: KitWorld, changed: dict[str, object], said: list[str], unsaid: list[str]) -> None:
-    page = recovery_page(replace(world.facts, **changed))
+    page = render_recovery_page(replace(world.facts, **changed))
 
     assert sorted(said, key=page.index) == said
     assert [words for words in unsaid if words in page] == []
@@ -282,7 +282,7 @@ def test_page_begins_with_the_archive_and_leads_to_older_keys_and_to_a_moment(wo
     older, later = needed_keys((world.snapshot,), in_use=frozenset({"age1bob"})), world.directory / "later"
     facts = replace(world.facts, recipients=("age1bob",), other_keys=older, covered_until=world.snapshot.taken_at)
 
-    make_kit(facts, "clusters: []\n", later, sink=PartFiles(), script=Manual.moment_script())
+    create_kit(facts, "clusters: []\n", later, sink=AtomicFileSink(), script=Manual.pitr_script())
 
     page, later_page = ((kit / "RECOVER.md").read_text() for kit in (world.kit, later))
     assert page.index("tar -xf etcd-dr-0.1.0-linux-amd64.tar.gz -C /opt") < page.index("etcd-dr kit check . --identity")
@@ -297,9 +297,9 @@ def test_page_begins_with_the_archive_and_leads_to_older_keys_and_to_a_moment(wo
 
 
 def test_page_puts_the_commands_of_each_k3s_step_in_a_code_block(world: KitWorld) -> None:
-    server = Server(K3S)
+    server = DistributionServer(K3S)
 
-    page = recovery_page(replace(world.facts, server=server))
+    page = render_recovery_page(replace(world.facts, server=server))
 
     blocks = "".join(page.split("```")[1::2])
     commands = [command for step in server.restore_steps() for command in hint_commands(step)]
@@ -314,11 +314,11 @@ def test_kit_whose_page_has_the_wording_of_an_earlier_release_passes(world: KitW
     sums.write_text(sums.read_text().replace(*digests))
     page.write_bytes(old_page)
 
-    assert worst([*check_files(world.kit, ())]) is PASSED
+    assert worst_result([*check_files(world.kit, ())]) is PASSED
     assert world.check()["members"].result is PASSED
 
 
 def test_worst_answer_decides_and_what_was_left_out_decides_nothing() -> None:
     answers = [KitCheck("a", result, "") for result in (PASSED, LEFT_OUT, WARNING, FAILED, WARNING)]
 
-    assert [worst(answers[:count]) for count in (2, 3, 5)] == [PASSED, WARNING, FAILED]
+    assert [worst_result(answers[:count]) for count in (2, 3, 5)] == [PASSED, WARNING, FAILED]

@@ -153,7 +153,7 @@ def world() -> ReplicaWorld:
 def test_thread_leads_soon_after_its_start_and_ends(is_clean: bool, holder: str) -> None:
     world, looked = bend(ReplicaWorld(), "join a"), Event()
     leadership = world["a"].leadership
-    leadership.look = lambda _: looked.set()
+    leadership.check_schedule = lambda _: looked.set()
     leadership.start()
     assert looked.wait(timeout=60)
     assert leadership_lines(leadership) == (
@@ -206,12 +206,12 @@ def test_survival_that_begins_while_work_asks_for_a_term_is_told_to_it() -> None
     leadership.leads = leads  # type: ignore[method-assign]
 
     with leadership.work("prod", is_urgent=True) as term:
-        assert (term.mode, term.fencing, term.led_last) == (LeadershipMode.SURVIVAL, None, False)
+        assert (term.mode, term.fencing, term.was_last_leader) == (LeadershipMode.SURVIVAL, None, False)
 
 
 def test_process_leads_alone_without_kubernetes_or_leases_and_leases_need_a_way_to_the_api(tmp_path: Path) -> None:
     def make(section: KubernetesSection | None) -> SoleLeadership | LeaseLeadership:
-        return make_leadership(section, ["prod"], fake_context(), look=print)
+        return make_leadership(section, ["prod"], fake_context(), check_schedule=print)
 
     for section in (None, KubernetesSection(kubeconfig=tmp_path / "none", leases=LeaseSection(enabled=False))):
         assert isinstance(make(section), SoleLeadership)

@@ -37,8 +37,8 @@ def test_removed_member_is_named_with_the_cure(world: World) -> None:
 
     outcome = world.take()
 
-    [kept] = world.catalogue.snapshots[-1].manifest.database.misrecorded_members
-    assert (kept.name, kept.is_really) == ("old", "removed")
+    [kept] = world.catalog.snapshots[-1].manifest.database.misrecorded_members
+    assert (kept.name, kept.actual_role) == ("old", "removed")
     assert [warning for warning in outcome.warnings if "old" in warning and "3.5.26" in warning]
 
 
@@ -76,7 +76,7 @@ def test_promoted_member_that_stays_a_learner_in_the_database_votes(world: World
     outcome = world.take()
 
     [kept] = outcome.snapshot.manifest.database.misrecorded_members
-    assert (kept.name, kept.is_really) == ("m3", "voter")
+    assert (kept.name, kept.actual_role) == ("m3", "voter")
     assert not any(member.is_learner for member in outcome.snapshot.manifest.topology)
     assert outcome.warnings == ()
 

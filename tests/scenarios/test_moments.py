@@ -9,11 +9,11 @@ import pytest
 
 from etcd_dr import boltdb
 from etcd_dr.domain.changes.change_log import Segment
-from etcd_dr.domain.cluster import NEARLY_FULL
+from etcd_dr.domain.cluster import NEARLY_FULL_RATIO
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
 from etcd_dr.domain.snapshots.snapshot import DataPresence
-from etcd_dr.domain.timestamps import time_document
+from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import ProofFailed, SnapshotDamaged, SnapshotNotFound, UsageError
 from fakes.changes import RecordedLog
 from rows import rows
@@ -21,7 +21,7 @@ from scenarios.moments_world import SECOND, RecordedWorld
 
 
 def at(world: RecordedWorld, seconds: int) -> str:
-    return time_document(world.base.taken_at + seconds * SECOND)
+    return format_rfc3339(world.base.taken_at + seconds * SECOND)
 
 
 @pytest.mark.parametrize("leases", [0, 1, 28, 400])
@@ -105,14 +105,14 @@ def test_fetched_moment_says_how_it_is_restored(world: RecordedWorld, monkeypatc
     words = ("snapshot", "fetch", "--at", at(world, 12), "--overwrite", "--to", file)
 
     done, before = world.run(*words, "-o", "json"), world.run(*words)
-    monkeypatch.setattr("etcd_dr.domain.cluster.DEFAULT_QUOTA_BYTES", int(file.stat().st_size / NEARLY_FULL))
+    monkeypatch.setattr("etcd_dr.domain.cluster.DEFAULT_QUOTA_BYTES", int(file.stat().st_size / NEARLY_FULL_RATIO))
     grown = world.run(*words)
 
     assert (done.status, done.document["moment"]["revision"]) == (0, world.written)
     assert "--bump-revision" in done.document["restore_command"]
     assert ("etcdctl defrag" in before.out, "etcdctl defrag" in grown.out) == (False, True)
     with boltdb.open_versions(file) as versions:
-        assert versions.at({b"/registry/configmaps/shop/settings": world.written})
+        assert versions.versions_at({b"/registry/configmaps/shop/settings": world.written})
 
 
 def test_status_and_verify_examine_a_moment(world: RecordedWorld) -> None:

@@ -8,16 +8,16 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.objects.plan import ObjectAction, Outcome, Planned, Restored
+from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome, ObjectRestoreResult, PlannedObject
 from etcd_dr.domain.objects.readable import FieldChange
-from etcd_dr.domain.objects.resources import Resource
-from etcd_dr.domain.objects.rules import Word
+from etcd_dr.domain.objects.resources import ApiResource
+from etcd_dr.domain.objects.rules import RestoreApproval
+from etcd_dr.domain.objects.selector import ObjectSelector
 from etcd_dr.domain.objects.stored import StoredObject
-from etcd_dr.domain.objects.wanted import Wanted
-from etcd_dr.workflows.objects.draft import Unmet, find_kept_away, find_unmet
-from etcd_dr.workflows.objects.find import FoundObjects
-from etcd_dr.workflows.objects.plan import RestoreTerms, plan_restore
-from etcd_dr.workflows.objects.restore import CarriedOut, carry_out_confirmed
+from etcd_dr.workflows.objects.draft import UnmatchedSelectors, find_missing_contents, find_unmatched
+from etcd_dr.workflows.objects.find import MatchedObjects
+from etcd_dr.workflows.objects.plan import ObjectRestoreOptions, plan_restore
+from etcd_dr.workflows.objects.restore import ExecutedRestore, execute_confirmed_plan
 from fakes.object_server import FakeObjectServer
 from fakes.objects import found, owned, read
 from rows import bend, rows
@@ -77,9 +77,13 @@ def test_finished_work_waits_for_a_word(world: ObjectsWorld, orders: str) -> Non
     bend(world, f"serve_definitions; {orders}")
     definition = found("CustomResourceDefinition/runs.example.com")
 
-    asked, allowed = (world.planned(FINISHED, definition, allowed=word) for word in (None, Word.RUN_AGAIN))
+    asked, allowed = (world.planned(FINISHED, definition, allowed=word) for word in (None, RestoreApproval.RUN_AGAIN))
 
-    assert (asked.action, asked.needs, asked.is_left_out) == (ObjectAction.ASK, Word.RUN_AGAIN, True)
+    assert (asked.action, asked.required_approval, asked.needs_user_action) == (
+        ObjectAction.ASK,
+        RestoreApproval.RUN_AGAIN,
+        True,
+    )
     assert "status.phase: Succeeded" in asked.reason
     assert allowed.action is ObjectAction.CREATE
 
@@ -87,7 +91,7 @@ def test_finished_work_waits_for_a_word(world: ObjectsWorld, orders: str) -> Non
 def test_finished_work_that_is_there_needs_no_word(world: ObjectsWorld) -> None:
     [planned] = bend(world, f"{RUNS}; make Namespace/shop; make '{RUN}'").plan(FINISHED)
 
-    assert (planned.action, planned.is_left_out) == (ObjectAction.EQUAL, False)
+    assert (planned.action, planned.needs_user_action) == (ObjectAction.EQUAL, False)
 
 
 def test_old_state_that_was_asked_for_and_cannot_be_given_is_left_out(world: ObjectsWorld) -> None:
@@ -98,8 +102,8 @@ def test_old_state_that_was_asked_for_and_cannot_be_given_is_left_out(world: Obj
 
     [asked], [left] = world.plan(claim, puts_back=True), world.plan(claim)
 
-    assert (asked.action, asked.is_left_out) == (ObjectAction.CHANGED, True)
-    assert (left.action, left.is_left_out) == (ObjectAction.CHANGED, False)
+    assert (asked.action, asked.needs_user_action) == (ObjectAction.CHANGED, True)
+    assert (left.action, left.needs_user_action) == (ObjectAction.CHANGED, False)
 
 
 def test_encrypted_object_is_left_out_only_where_it_is_missing_or_named(world: ObjectsWorld) -> None:
@@ -109,7 +113,7 @@ def test_encrypted_object_is_left_out_only_where_it_is_missing_or_named(world: O
 
     [there], [named] = world.plan(sealed), world.plan(sealed, puts_back=True)
 
-    assert [each.is_left_out for each in (missing, there, named)] == [True, False, True]
+    assert [each.needs_user_action for each in (missing, there, named)] == [True, False, True]
 
 
 def test_only_what_is_named_itself_gets_its_old_state(world: ObjectsWorld) -> None:
@@ -120,12 +124,12 @@ def test_only_what_is_named_itself_gets_its_old_state(world: ObjectsWorld) -> No
     elsewhere = found("ConfigMap/b", namespace="default", data={"x": "b"})
 
     def changed(*names: tuple[str, str], namespaces: tuple[str, ...] = ()) -> list[str]:
-        terms = RestoreTerms(named=Wanted(names=names, namespaces=namespaces))
-        plan = plan_restore(FoundObjects((*CONFIGS, elsewhere)), server=world.server, terms=terms)
-        return [each.identity.name for each in plan if each.action is ObjectAction.PUT_BACK]
+        terms = ObjectRestoreOptions(selection=ObjectSelector(names=names, namespaces=namespaces))
+        plan = plan_restore(MatchedObjects((*CONFIGS, elsewhere)), server=world.server, options=terms)
+        return [each.identity.name for each in plan if each.action is ObjectAction.OVERWRITE]
 
-    belongs = FoundObjects((CONFIGS[0],), owned=frozenset({CONFIGS[0].identity}))
-    [beside] = plan_restore(belongs, server=world.server, terms=RestoreTerms(puts_back=True))
+    belongs = MatchedObjects((CONFIGS[0],), owned=frozenset({CONFIGS[0].identity}))
+    [beside] = plan_restore(belongs, server=world.server, options=ObjectRestoreOptions(revert_changed=True))
 
     assert beside.action is ObjectAction.CHANGED
     assert changed(("namespace", "shop")) == []
@@ -134,19 +138,19 @@ def test_only_what_is_named_itself_gets_its_old_state(world: ObjectsWorld) -> No
 
 
 REPLACED = {
-    "what cannot be created again": ("fail invalid create", Outcome.FAILED),
-    "what a tool has made in its place since": ("delete Secret; make Secret", Outcome.CHANGED_SINCE),
+    "what cannot be created again": ("fail invalid create", ObjectOutcome.FAILED),
+    "what a tool has made in its place since": ("delete Secret; make Secret", ObjectOutcome.CHANGED_SINCE),
 }
 
 
 @rows("orders, outcome", REPLACED)
-def test_replacement_is_shown_and_does_not_delete(world: ObjectsWorld, orders: str, outcome: Outcome) -> None:
+def test_replacement_is_shown_and_does_not_delete(world: ObjectsWorld, orders: str, outcome: ObjectOutcome) -> None:
     world.restore(SECRET)
     asked = world.planned(OTHER_TYPE, puts_back=True)
-    plan = world.plan(OTHER_TYPE, puts_back=True, allowed=Word.REPLACE)
+    plan = world.plan(OTHER_TYPE, puts_back=True, allowed=RestoreApproval.REPLACE)
     there = deepcopy(bend(world, orders).live("Secret"))
 
-    assert (asked.needs, "type is Opaque (was other)" in asked.reason) == (Word.REPLACE, True)
+    assert (asked.required_approval, "type is Opaque (was other)" in asked.reason) == (RestoreApproval.REPLACE, True)
     assert (world.carry_out(plan)["secret/a"].outcome, world.live("Secret")) == (outcome, there)
 
 
@@ -179,7 +183,7 @@ class EditedWorld(ObjectsWorld):
         self.shown: list[list[object]] = []
 
     def edit_after_the_next_read(self, **data: str) -> None:
-        def get(resource: Resource, namespace: str, name: str) -> dict[str, Any] | None:
+        def get(resource: ApiResource, namespace: str, name: str) -> dict[str, Any] | None:
             live = FakeObjectServer.get(self.server, resource, namespace, name)
             if resource.kind == "ConfigMap":
                 del self.server.get
@@ -188,22 +192,22 @@ class EditedWorld(ObjectsWorld):
 
         self.server.get = get  # type: ignore[method-assign]
 
-    def confirm(self, edits: list[str], *, agrees: bool) -> CarriedOut:
+    def confirm(self, edits: list[str], *, agrees: bool) -> ExecutedRestore:
         """Carry out a plan that was confirmed once, while a colleague makes one of the edits before each write."""
-        wanted, terms = FoundObjects((*CONFIGS, SECRET)), RestoreTerms(puts_back=True)
+        wanted, terms = MatchedObjects((*CONFIGS, SECRET)), ObjectRestoreOptions(revert_changed=True)
 
-        def write(plan: Sequence[Planned]) -> list[Restored]:
+        def write(plan: Sequence[PlannedObject]) -> list[ObjectRestoreResult]:
             if not edits:
                 return list(self.carry_out(plan).values())
             self.edit(x=edits.pop(0))
-            return [Restored(each, Outcome.CHANGED_SINCE) for each in plan if each.action.writes]
+            return [ObjectRestoreResult(each, ObjectOutcome.CHANGED_SINCE) for each in plan if each.action.writes]
 
-        def confirms(plan: Sequence[Planned]) -> bool:
-            self.shown.append([change.now for each in plan for change in each.shown])
+        def confirms(plan: Sequence[PlannedObject]) -> bool:
+            self.shown.append([change.new for each in plan for change in each.differences])
             return agrees
 
-        plan = plan_restore(wanted, server=self.server, terms=terms)
-        return carry_out_confirmed(plan, wanted, server=self.server, terms=terms, write=write, confirms=confirms)
+        plan = plan_restore(wanted, server=self.server, options=terms)
+        return execute_confirmed_plan(plan, wanted, server=self.server, options=terms, write=write, confirm=confirms)
 
 
 def test_plan_notes_which_version_was_compared_and_all_that_differs() -> None:
@@ -213,8 +217,8 @@ def test_plan_notes_which_version_was_compared_and_all_that_differs() -> None:
     [planned] = world.plan(CONFIGS[0], puts_back=True)
 
     compared = world.live("ConfigMap/a")["metadata"]["resourceVersion"]
-    assert (planned.action, planned.compared_version) == (ObjectAction.PUT_BACK, compared)
-    assert planned.shown == (FieldChange("data.x", "a", "bad"), FieldChange("data.y", None, "added"))
+    assert (planned.action, planned.compared_version) == (ObjectAction.OVERWRITE, compared)
+    assert planned.differences == (FieldChange("data.x", "a", "bad"), FieldChange("data.y", None, "added"))
 
 
 @rows("orders", {"before": "edit y=hotfix", "in the last moment": "edit_after_the_next_read y=hotfix"})
@@ -234,7 +238,7 @@ def test_newer_version_that_says_the_same_is_put_back() -> None:
     plan = world.plan(CONFIGS[0], puts_back=True)
     world.live("ConfigMap/a")["metadata"]["resourceVersion"] = "999"
 
-    assert world.carry_out(plan)["configmap/a"].outcome is Outcome.PUT_BACK
+    assert world.carry_out(plan)["configmap/a"].outcome is ObjectOutcome.OVERWRITTEN
     assert world.live("ConfigMap/a")["data"] == {"x": "a"}
 
 
@@ -260,24 +264,46 @@ def test_edit_after_the_confirmation(edits: str, agrees: bool, shown: str, outco
 
 NAMES = ("cm", "a"), ("cm", "typo"), ("secret", "a")
 UNMET = {
-    "a namespace deleted days before": ("", Wanted(("shop", "cart", "default")), True, Unmet(namespaces=("cart",))),
-    "a name that fits nothing and does not live": ("", Wanted(names=NAMES), True, Unmet(names=("cm/typo",))),
-    "the same in a namespace": ("", Wanted(("shop",), names=NAMES), True, Unmet(names=("cm/typo",))),
-    "not what may not be read": ("fail forbidden get", Wanted(("cart",)), True, Unmet()),
-    "an old state of what only lives now": ("", Wanted(("shop", "default")), False, Unmet(namespaces=("default",))),
+    "a namespace deleted days before": (
+        "",
+        ObjectSelector(("shop", "cart", "default")),
+        True,
+        UnmatchedSelectors(namespaces=("cart",)),
+    ),
+    "a name that fits nothing and does not live": (
+        "",
+        ObjectSelector(names=NAMES),
+        True,
+        UnmatchedSelectors(names=("cm/typo",)),
+    ),
+    "the same in a namespace": (
+        "",
+        ObjectSelector(("shop",), names=NAMES),
+        True,
+        UnmatchedSelectors(names=("cm/typo",)),
+    ),
+    "not what may not be read": ("fail forbidden get", ObjectSelector(("cart",)), True, UnmatchedSelectors()),
+    "an old state of what only lives now": (
+        "",
+        ObjectSelector(("shop", "default")),
+        False,
+        UnmatchedSelectors(namespaces=("default",)),
+    ),
 }
 
 
 @rows("orders, wanted, is_undo, unmet", UNMET)
-def test_what_was_named_and_not_found_is_told(orders: str, wanted: Wanted, is_undo: bool, unmet: Unmet) -> None:
+def test_what_was_named_and_not_found_is_told(
+    orders: str, wanted: ObjectSelector, is_undo: bool, unmet: UnmatchedSelectors
+) -> None:
     """Else a person takes the rest for all of it."""
     world = bend(ObjectsWorld(), f"make Namespace/shop; make Secret; {orders}")
 
-    assert find_unmet(FoundObjects(tuple(CONFIGS)), wanted, server=world.server, is_undo=is_undo) == unmet
+    assert find_unmatched(MatchedObjects(tuple(CONFIGS)), wanted, server=world.server, is_undo=is_undo) == unmet
 
 
 LABELS = {"tier": "front"}
-BY_LABEL = Wanted(labels=tuple(LABELS.items()))
+BY_LABEL = ObjectSelector(labels=tuple(LABELS.items()))
 EVERYTHING = [
     *(found(what, labels=LABELS) for what in ("Namespace/shop", "ConfigMap/picked", DEFINITION)),
     *(found(what) for what in ("ConfigMap/settings", "ServiceAccount/default")),
@@ -286,13 +312,13 @@ EVERYTHING = [
 ]
 
 
-def kept_away(world: ObjectsWorld, wanted: Wanted, *objects: StoredObject) -> dict[str, list[str]]:
-    def find(wanted: Wanted) -> FoundObjects:
-        return FoundObjects(tuple(filter(wanted.has, EVERYTHING)))
+def kept_away(world: ObjectsWorld, wanted: ObjectSelector, *objects: StoredObject) -> dict[str, list[str]]:
+    def find(wanted: ObjectSelector) -> MatchedObjects:
+        return MatchedObjects(tuple(filter(wanted.matches, EVERYTHING)))
 
-    picked = FoundObjects(objects) if objects else find(wanted)
-    plan = plan_restore(picked, server=world.server, terms=RestoreTerms())
-    missing = find_kept_away(plan, picked, server=world.server, find=find)
+    picked = MatchedObjects(objects) if objects else find(wanted)
+    plan = plan_restore(picked, server=world.server, options=ObjectRestoreOptions())
+    missing = find_missing_contents(plan, picked, server=world.server, find=find)
     return {name: [str(each.identity) for each in objects] for name, objects in missing.items()}
 
 
@@ -301,10 +327,10 @@ def test_what_a_label_does_not_bring_back_with_its_namespace_or_definition_is_na
     missing = {"namespace/shop": ["configmap/settings"], "crd/widgets.example.com": ["widget/w"]}
     bend(world, "serve_definitions; make Namespace/elsewhere")
     assert kept_away(world, BY_LABEL) == missing
-    assert kept_away(world, Wanted(namespaces=("shop",))) == {}
-    assert kept_away(world, Wanted(names=(("ns", "shop"), ("crd", "widgets.example.com")))) == {}
+    assert kept_away(world, ObjectSelector(namespaces=("shop",))) == {}
+    assert kept_away(world, ObjectSelector(names=(("ns", "shop"), ("crd", "widgets.example.com")))) == {}
 
-    world.restore(*filter(BY_LABEL.has, EVERYTHING))
+    world.restore(*filter(BY_LABEL.matches, EVERYTHING))
     world.serve("Widget", "widgets", is_namespaced=True)
     same = found("Namespace/shop", uid=world.live("Namespace/shop")["metadata"]["uid"], labels=LABELS)
     assert (kept_away(world, BY_LABEL), kept_away(world, BY_LABEL, same)) == (missing, {})

@@ -16,11 +16,11 @@ from typing import Any
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.domain.objects.plan import ObjectAction, Outcome
-from etcd_dr.domain.objects.resources import Resource
+from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome
+from etcd_dr.domain.objects.resources import ApiResource
 from etcd_dr.errors import ApiUnreachable, Cancelled
-from etcd_dr.workflows.objects.restore import look_again
-from etcd_dr.workflows.objects.write import find_hold
+from etcd_dr.workflows.objects.restore import recheck_created
+from etcd_dr.workflows.objects.write import find_deletion_blocker
 from fakes.object_server import managed
 from fakes.objects import found, owned, owner
 from fakes.stored_objects import document_of
@@ -36,7 +36,7 @@ SECONDS = 60.0
 
 
 def test_deleted_namespace_comes_back_once(world: ObjectsWorld) -> None:
-    assert set(world.restore(*CONFIGS, SECRET).values()) == {Outcome.CREATED}
+    assert set(world.restore(*CONFIGS, SECRET).values()) == {ObjectOutcome.CREATED}
     written = list(world.server.written)
 
     assert world.restore(*CONFIGS, SECRET) == {}
@@ -116,7 +116,7 @@ def test_account_that_came_with_its_namespace_gets_its_pull_secrets_and_labels(w
     had = {"labels": {"app": "shop"}, "imagePullSecrets": [{"name": "registry"}]}
     world.after_writes(1, lambda: world.make("ServiceAccount/default"))
 
-    assert world.restore(found("ServiceAccount/default", **had))["serviceaccount/default"] is Outcome.EXISTS
+    assert world.restore(found("ServiceAccount/default", **had))["serviceaccount/default"] is ObjectOutcome.EXISTS
     live = world.live("ServiceAccount/default")
     assert (live["metadata"]["labels"], live["imagePullSecrets"]) == (*had.values(),)
 
@@ -157,7 +157,7 @@ def test_definition_whose_resources_come_back_by_themselves_is_not_waited_for(wo
     world.after_writes(1, lambda: bend(world, "serve Widget widgets; make Widget namespace=None"))
     begun = world.clock.monotonic()
 
-    assert list(world.restore(found(DEFINITION, spec={})).values()) == [Outcome.CREATED]
+    assert list(world.restore(found(DEFINITION, spec={})).values()) == [ObjectOutcome.CREATED]
     assert world.clock.monotonic() - begun < 1
 
 
@@ -167,19 +167,21 @@ def test_definition_that_does_not_go_is_told_with_the_resource_that_holds_it(wor
     live = world.make(DEFINITION, spec={}, finalizers=["customresourcecleanup.apiextensions.k8s.io"])
     world.make("Widget", namespace="", finalizers=["example.com/hold"])
 
-    hold = find_hold(live, definitions, world.server)
+    hold = find_deletion_blocker(live, definitions, world.server)
 
     assert "example.com/hold" in hold.cause
-    assert "kubectl patch widgets.example.com a --type=json" in hold.way_on
+    assert "kubectl patch widgets.example.com a --type=json" in hold.next_step
 
 
 def test_object_that_controllers_remove_again_is_not_called_restored(world: ObjectsWorld) -> None:
     results = world.carry_out(world.plan(*CONFIGS))
     world.delete("ConfigMap/b")
 
-    seen = look_again(results.values(), server=world.server)
+    seen = recheck_created(results.values(), server=world.server)
 
-    assert [str(each.planned.identity) for each in seen if each.outcome is Outcome.GONE_AGAIN] == ["configmap/b"]
+    assert [str(each.planned.identity) for each in seen if each.outcome is ObjectOutcome.DELETED_AGAIN] == [
+        "configmap/b"
+    ]
 
 
 def test_results_are_told_although_the_second_look_fails(world: ObjectsWorld) -> None:
@@ -193,7 +195,7 @@ def test_object_whose_second_write_fails_is_still_created(world: ObjectsWorld) -
     manager = {"manager": "argocd", "operation": "Apply", "fieldsV1": {"f:data": {}}}
     world.fail("webhook", "merge", times=1)
 
-    assert world.restore(found("ConfigMap", managedFields=[manager]))["configmap/a"] is Outcome.CREATED
+    assert world.restore(found("ConfigMap", managedFields=[manager]))["configmap/a"] is ObjectOutcome.CREATED
     assert world.live("ConfigMap")["metadata"]["managedFields"] == [manager]
 
 
@@ -209,7 +211,7 @@ class BusyWorld(ObjectsWorld):
         for call in ("get", "create", "merge"):
             setattr(self.server, call, partial(self._noted, call, getattr(self.server, call)))
 
-    def _noted(self, call: str, work: Callable[..., Any], resource: Resource, *words: Any, **more: Any) -> Any:
+    def _noted(self, call: str, work: Callable[..., Any], resource: ApiResource, *words: Any, **more: Any) -> Any:
         self.asked[f"{call} {resource.kind}"] += 1
         name = document_of(words[1])["metadata"]["name"] if call == "create" else words[1]
         self.before(f"{call} {resource.kind}", name)
@@ -292,7 +294,7 @@ def test_object_without_an_answer_is_looked_at_and_tried_again(how: str, result:
     results = busy.carry_out(busy.plan(*CONFIGS, SECRET))
 
     assert (not_created(results), busy.asked["create Secret"]) == (result, tries)
-    assert ("kubectl get mutatingwebhookconfigurations" in results["secret/a"].way_on) == bool(result)
+    assert ("kubectl get mutatingwebhookconfigurations" in results["secret/a"].next_step) == bool(result)
 
 
 def test_slow_refusals_end_the_tries_all_the_same(busy: BusyWorld) -> None:
@@ -306,7 +308,7 @@ def test_slow_refusals_end_the_tries_all_the_same(busy: BusyWorld) -> None:
     busy.before, busy.pause = refuse_late, lambda _: busy.clock.advance(30)
     busy.fail("webhook", "create", "ConfigMap")
 
-    assert list(busy.restore(NAMESPACE, *CONFIGS).values()) == [Outcome.CREATED, *[Outcome.WAITS] * 3]
+    assert list(busy.restore(NAMESPACE, *CONFIGS).values()) == [ObjectOutcome.CREATED, *[ObjectOutcome.PENDING] * 3]
 
 
 def test_person_who_stops_does_not_wait_for_a_server_that_hangs(busy: BusyWorld) -> None:

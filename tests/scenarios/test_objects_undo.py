@@ -15,19 +15,19 @@ from typing import Any
 import pytest
 
 from etcd_dr import boltdb
-from etcd_dr.domain.database import key_of
+from etcd_dr.domain.database import parse_record_key
 from etcd_dr.domain.objects.plan import ObjectAction
-from etcd_dr.domain.objects.wanted import Wanted
+from etcd_dr.domain.objects.selector import ObjectSelector
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import moment
-from etcd_dr.domain.timestamps import time_document
+from etcd_dr.domain.text import format_timestamp
+from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import ApiDenied, NoUsableMember, SnapshotNotFound, UsageError
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.objects.draft import Draft, ObjectsOrder, draft_restore
+from etcd_dr.workflows.objects.draft import ObjectRestoreRequest, RestoreDraft, draft_restore
 from etcd_dr.workflows.objects.find import ClusterChoice, ObjectHistory
 from etcd_dr.workflows.objects.logged import LoggedObjects
-from etcd_dr.workflows.objects.places import Minutes, OpenDatabase, Places
-from etcd_dr.workflows.objects.plan import RestoreTerms
+from etcd_dr.workflows.objects.plan import ObjectRestoreOptions
+from etcd_dr.workflows.objects.sources import HistoryWindow, ObjectSources, OpenDatabase
 from fakes.changes import RecordedLog
 from fakes.etcd_history import EtcdHistory
 from fakes.object_server import FakeObjectServer
@@ -39,21 +39,21 @@ from scenarios.moments_world import SECOND, RecordedWorld
 from scenarios.objects_world import ObjectsWorld
 
 HOUR = timedelta(hours=1)
-SHOP, SETTINGS = Wanted(namespaces=("shop",)), Wanted(names=(("cm", "settings"),))
+SHOP, SETTINGS = ObjectSelector(namespaces=("shop",)), ObjectSelector(names=(("cm", "settings"),))
 
 
-def undo(wanted: Wanted, places: Places, server: FakeObjectServer) -> Draft:
-    order = ObjectsOrder(
-        wanted, RestoreTerms(), ClusterChoice(), names_place=False, revision=None, before_deletion=True
+def undo(wanted: ObjectSelector, places: ObjectSources, server: FakeObjectServer) -> RestoreDraft:
+    order = ObjectRestoreRequest(
+        wanted, ObjectRestoreOptions(), ClusterChoice(), has_explicit_source=False, revision=None, before_deletion=True
     )
     order.check()
-    return draft_restore(order, places, server=server, tell=lambda _: None)
+    return draft_restore(order, places, server=server, warn=lambda _: None)
 
 
-def shelf(looked: list[str], **places: str) -> Places:
+def shelf(looked: list[str], **places: str) -> ObjectSources:
     """Return places by their names, the newest first, in which the ConfigMap is `missing`, `alive` or `deleted`."""
 
-    def minutes(_limit: int) -> Iterator[Minutes]:
+    def minutes(_limit: int) -> Iterator[HistoryWindow]:
         for name, state in places.items():
             history, (key, value) = EtcdHistory(), entry("ConfigMap/settings", uid="old")
             for namespace in ("default", "kube-system", "shop"):
@@ -62,9 +62,9 @@ def shelf(looked: list[str], **places: str) -> Places:
                 history.transact([(key, each)])
             looked.append(name)
             with boltdb.open_versions(file_of(history)) as versions:
-                yield Minutes.of(OpenDatabase(versions, name), said="" if name == "member" else name)
+                yield HistoryWindow.of(OpenDatabase(versions, name), from_argument="" if name == "member" else name)
 
-    return Places(ExitStack, minutes, lambda: bool(places))
+    return ObjectSources(ExitStack, minutes, lambda: bool(places))
 
 
 @pytest.mark.parametrize(("member", "opened"), [("missing", ["member", "newer"]), ("deleted", ["member"])])
@@ -74,8 +74,8 @@ def test_undo_looks_back_until_something_is_missing(member: str, opened: list[st
 
     draft = undo(SETTINGS, shelf(looked, member=member, newer="alive", older="alive"), FakeObjectServer())
 
-    assert (draft.place, looked, draft.writes >= 1) == (opened[-1], opened, True)
-    assert [each.action for each in draft.plan if each.found.kind == "ConfigMap"] == [ObjectAction.CREATE]
+    assert (draft.source, looked, draft.write_count >= 1) == (opened[-1], opened, True)
+    assert [each.action for each in draft.plan if each.stored.kind == "ConfigMap"] == [ObjectAction.CREATE]
 
 
 DELETED = {"member": "deleted"}
@@ -106,7 +106,9 @@ def test_undo_is_refused(places: dict[str, str], orders: str, error: type[Except
 def test_all_of_a_cluster_is_not_restored_by_accident() -> None:
     """Without a word for what is meant, only deletions are undone."""
     with pytest.raises(UsageError, match="no objects were specified"):
-        ObjectsOrder(Wanted(), RestoreTerms(), ClusterChoice(), True, revision=None, before_deletion=False).check()
+        ObjectRestoreRequest(
+            ObjectSelector(), ObjectRestoreOptions(), ClusterChoice(), True, revision=None, before_deletion=False
+        ).check()
 
 
 class ShopWorld(RecordedWorld):
@@ -156,12 +158,14 @@ class ShopWorld(RecordedWorld):
         self.keep(HOUR)
 
     def logged(self, *members: object) -> LoggedObjects:
-        return LoggedObjects(read_change_log(self.archive), self.catalogue, self.ports, *members)
+        return LoggedObjects(read_change_log(self.archive), self.catalog, self.ports, *members)
 
-    def undo(self, wanted: Wanted, *, latest: Minutes | None = None) -> Draft:
+    def undo(self, wanted: ObjectSelector, *, latest: HistoryWindow | None = None) -> RestoreDraft:
         """Plan an undo from the log; `latest`: a member answers first."""
         deletions = partial(self.logged().deletions, wanted)
-        places = Places(ExitStack, lambda _: (each for each in ([latest] if latest else deletions())), lambda: True)
+        places = ObjectSources(
+            ExitStack, lambda _: (each for each in ([latest] if latest else deletions())), lambda: True
+        )
         return undo(wanted, replace(places, logged=deletions), FakeObjectServer())
 
     def listed(self, *words: object) -> Done:
@@ -177,7 +181,7 @@ SINCE = ("--since", "2026-08-01")
 
 def test_deletion_is_undone_days_later(world: ShopWorld) -> None:
     """With the last state before it; what was deleted on purpose an hour earlier stays away."""
-    created = {each.found.name: each.found for each in world.undo(SHOP).plan if each.action is ObjectAction.CREATE}
+    created = {each.stored.name: each.stored for each in world.undo(SHOP).plan if each.action is ObjectAction.CREATE}
 
     assert created.keys() & {"shop", "settings", "old"} == {"shop", "settings"}
     assert document_of(created["settings"].encoded())["data"] == {"x": "3"}
@@ -189,9 +193,9 @@ def test_pod_that_went_this_minute_hides_no_older_deletion(world: ShopWorld) -> 
     bend(world, "put Pod/tick; delete Pod/tick")
 
     with boltdb.open_versions(world.database.to_bytes()) as member:
-        for wanted in (SHOP, Wanted()):
-            draft = world.undo(wanted, latest=Minutes("etcd", member))
-            assert {each.found.name for each in draft.plan} >= {"shop", "settings"}
+        for wanted in (SHOP, ObjectSelector()):
+            draft = world.undo(wanted, latest=HistoryWindow("etcd", member))
+            assert {each.stored.name for each in draft.plan} >= {"shop", "settings"}
 
 
 def test_deletions_are_listed_with_their_second_for_whoever_does_not_know_when(world: ShopWorld) -> None:
@@ -209,14 +213,14 @@ def test_history_has_every_version_with_the_second_at_which_it_can_be_shown(worl
     named = ("cm/settings", "-n", "shop", "-o", "json")
 
     newest, *versions = world.run("objects", "history", *named, "--limit", 1).document["versions"]
-    shown = world.run("objects", "show", *named, "--at", time_document(world.edits[1]))
+    shown = world.run("objects", "show", *named, "--at", format_rfc3339(world.edits[1]))
 
     assert (newest["is_deletion"], shown.document["data"]) == (True, {"x": "2"})
-    assert [each["at"] for each in versions if not each["is_deletion"]] == [*map(time_document, world.edits[::-1])]
+    assert [each["at"] for each in versions if not each["is_deletion"]] == [*map(format_rfc3339, world.edits[::-1])]
 
 
 def test_part_of_the_log_that_vanished_is_told_and_hides_no_other_version(world: ShopWorld) -> None:
-    versions = partial(world.logged().versions, SETTINGS.exactly(), ObjectHistory(EtcdHistory()))
+    versions = partial(world.logged().versions, SETTINGS.without_contents(), ObjectHistory(EtcdHistory()))
     second = list(versions())[2].revision
     world.store.delete(world.key(next(each for each in world.segments if each.name.last >= second)))
 
@@ -230,7 +234,10 @@ def test_what_a_recovery_brought_back_is_not_listed_as_deleted(world: ShopWorld)
     """It writes no events: the members have the objects again, and later the snapshot behind it."""
     restored = world.before
     members = SimpleNamespace(endpoints=("m1",), history=lambda *_, **__: boltdb.open_versions(restored.to_bytes()))
-    at_once = [key_of(each.record) for each in world.logged(members).gone_since(Wanted(), world.base.taken_at)]
+    at_once = [
+        parse_record_key(each.record)
+        for each in world.logged(members).deleted_since(ObjectSelector(), world.base.taken_at)
+    ]
     restored.revision = restored.restored_at = world.database.revision + 1_000_000
     restored.put(b"/registry/masterleases/10.0.0.1", b"")
     world.database = restored
@@ -243,7 +250,7 @@ def test_what_a_recovery_brought_back_is_not_listed_as_deleted(world: ShopWorld)
 def test_only_what_did_not_come_back_with_its_namespace_is_listed(world: ShopWorld) -> None:
     """The last deletion that counts lies in the middle of that of the namespace, which went on."""
     world.put("Namespace/shop", "ConfigMap/settings", "Secret/token", "Pod/web-1")
-    world.put("Namespace/shop", deletionTimestamp=time_document(world.now))
+    world.put("Namespace/shop", deletionTimestamp=format_rfc3339(world.now))
     world.delete("Secret/token", "Pod/web-1", "ConfigMap/settings", "Namespace/shop")
     world.put("Namespace/shop", "ConfigMap/settings")
 
@@ -261,7 +268,7 @@ def test_deletions_behind_the_end_of_the_log_are_looked_for_in_etcd(world: ShopW
     """An idle cluster adds to its log each minute only. A time to come is refused."""
     done, future = world.listed("--since", "5s"), world.listed("--since", "2999-01-01")
 
-    assert (done.status, f"ends at {moment(world.now + SECOND)}" in done.err, " to 2026" in done.err) == (
+    assert (done.status, f"ends at {format_timestamp(world.now + SECOND)}" in done.err, " to 2026" in done.err) == (
         0,
         True,
         False,
@@ -278,13 +285,13 @@ def test_time_without_a_log_is_named_and_what_vanished_in_it_is_listed_too(world
         world.database.delete(entry(f"ConfigMap/{name}")[0])
     world.now += 3 * HOUR
     world.record_anew()
-    gap = {"since": time_document(ended), "until": time_document(world.now - HOUR)}
-    since = ("--since", time_document(world.put("ConfigMap/back") - 10 * HOUR))
+    gap = {"since": format_rfc3339(ended), "until": format_rfc3339(world.now - HOUR)}
+    since = ("--since", format_rfc3339(world.put("ConfigMap/back") - 10 * HOUR))
 
     listed, shown = world.listed(*since, "-o", "json"), world.listed(*since)
 
     between = {each["name"]: each["deleted_between"] for each in listed.document["objects"]}
     assert between == {name: [*gap.values()] for name in ("lost", "edited", "new")}
-    assert (listed.document["gaps"], moment(ended) in listed.err) == ([gap], True)
+    assert (listed.document["gaps"], format_timestamp(ended) in listed.err) == ([gap], True)
     assert f"-n shop --revision {last} --dry-run" in shown.out
     assert world.listed("--since", gap["until"], "-o", "json").document["gaps"] == []

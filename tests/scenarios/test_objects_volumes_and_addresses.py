@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.objects.plan import Account, ObjectAction, Outcome
-from etcd_dr.domain.objects.rules import Word
+from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome, ObjectRestoreReport
+from etcd_dr.domain.objects.rules import RestoreApproval
 from etcd_dr.domain.objects.stored import StoredObject
 from etcd_dr.hints import hint_commands
 from fakes.object_server import refusal
@@ -39,9 +39,13 @@ def claim_of_volume(world: ObjectsWorld) -> dict[str, str]:
 
 def test_claim_whose_volume_is_gone_waits_for_a_word(world: ObjectsWorld) -> None:
     asked = world.planned(CLAIM)
-    assert (asked.action, asked.needs, world.restore(CLAIM)) == (ObjectAction.ASK, Word.EMPTY_VOLUMES, {})
+    assert (asked.action, asked.required_approval, world.restore(CLAIM)) == (
+        ObjectAction.ASK,
+        RestoreApproval.EMPTY_VOLUMES,
+        {},
+    )
 
-    world.restore(CLAIM, allowed=Word.EMPTY_VOLUMES)
+    world.restore(CLAIM, allowed=RestoreApproval.EMPTY_VOLUMES)
 
     assert "volumeName" not in world.live(DISK)["spec"]
 
@@ -50,7 +54,7 @@ def test_claim_finds_its_volume_again(world: ObjectsWorld) -> None:
     """The volume is told the claim's new uid: it would stay `Released`."""
     make_volume(world)
 
-    assert world.restore(CLAIM) == {NAME: Outcome.CREATED}
+    assert world.restore(CLAIM) == {NAME: ObjectOutcome.CREATED}
     assert world.live(DISK)["spec"]["volumeName"] == "v1"
     assert claim_of_volume(world) == {**REFERENCE, "uid": world.live(DISK)["metadata"]["uid"]}
 
@@ -58,7 +62,7 @@ def test_claim_finds_its_volume_again(world: ObjectsWorld) -> None:
 def test_claim_whose_volume_may_not_be_written_is_created_all_the_same(world: ObjectsWorld) -> None:
     make_volume(world)
 
-    assert bend(world, "fail forbidden merge").restore(CLAIM) == {NAME: Outcome.CREATED}
+    assert bend(world, "fail forbidden merge").restore(CLAIM) == {NAME: ObjectOutcome.CREATED}
 
 
 def test_command_to_bind_a_volume_is_given_if_patching_is_forbidden(world: ObjectsWorld) -> None:
@@ -67,8 +71,8 @@ def test_command_to_bind_a_volume_is_given_if_patching_is_forbidden(world: Objec
 
     result = world.carry_out(plan)[NAME]
 
-    [command] = hint_commands(result.way_on)
-    assert Account("here", (result.planned,), (result,)).exit_status == 0
+    [command] = hint_commands(result.next_step)
+    assert ObjectRestoreReport("here", (result.planned,), (result,)).exit_status == 0
     assert command.startswith("kubectl patch pv v1 -p ")
     assert world.live(DISK)["metadata"]["uid"] in command
 
@@ -79,9 +83,9 @@ def test_claim_that_waits_is_bound_and_one_that_was_changed_gets_its_old_state(w
     uid = world.make(DISK, spec={"volumeName": "v1"})["metadata"]["uid"]
     world.live(DISK)["status"] = {"phase": "Lost"}
 
-    assert (world.restore(CLAIM), claim_of_volume(world)["uid"]) == ({NAME: Outcome.EXISTS}, uid)
+    assert (world.restore(CLAIM), claim_of_volume(world)["uid"]) == ({NAME: ObjectOutcome.EXISTS}, uid)
     world.live(DISK)["status"] = {"phase": "Bound"}
-    assert (world.restore(CLAIM), world.restore(CLAIM, puts_back=True)) == ({}, {NAME: Outcome.PUT_BACK})
+    assert (world.restore(CLAIM), world.restore(CLAIM, puts_back=True)) == ({}, {NAME: ObjectOutcome.OVERWRITTEN})
     assert world.live(DISK)["metadata"]["labels"] == {"app": "shop"}
 
 
@@ -91,7 +95,7 @@ def test_volume_that_gets_its_old_state_keeps_its_claim(world: ObjectsWorld) -> 
     make_volume(world, uid="new")
 
     assert world.planned(volume, puts_back=True).reason.startswith("metadata.labels")
-    assert world.restore(volume, puts_back=True) == {"persistentvolume/v1": Outcome.PUT_BACK}
+    assert world.restore(volume, puts_back=True) == {"persistentvolume/v1": ObjectOutcome.OVERWRITTEN}
     assert claim_of_volume(world)["uid"] == "new"
 
 
@@ -117,9 +121,11 @@ OPERATED = [found("Widget", uid="u1"), owned(DISK, "Widget", spec={"volumeName":
 def test_nothing_starts_on_empty_volumes_without_a_word(world: ObjectsWorld, objects: list[StoredObject]) -> None:
     world.serve("Widget", "widgets", is_namespaced=True)
 
-    asked, allowed = (world.plan(*objects, allowed=word) for word in (None, Word.EMPTY_VOLUMES))
+    asked, allowed = (world.plan(*objects, allowed=word) for word in (None, RestoreApproval.EMPTY_VOLUMES))
 
-    assert [(each.action, each.needs) for each in asked] == [(ObjectAction.ASK, Word.EMPTY_VOLUMES)] * len(objects)
+    assert [(each.action, each.required_approval) for each in asked] == [
+        (ObjectAction.ASK, RestoreApproval.EMPTY_VOLUMES)
+    ] * len(objects)
     assert [each.action for each in allowed] == [ObjectAction.CREATE] * len(objects)
 
 
@@ -136,11 +142,15 @@ def test_claim_that_was_made_anew_keeps_both_disks_until_a_person_decides(world:
 
     result, planned = world.carry_out(plan)[NAME], world.planned(CLAIM, puts_back=True)
 
-    assert (result.outcome, result.uid, world.server.written) == (Outcome.EXISTS, made["metadata"]["uid"], [])
-    assert (planned.action, planned.way_on, planned.is_left_out) == (ObjectAction.CHANGED, result.way_on, True)
-    assert "kubectl patch pv v1 new" in result.way_on
-    assert "kubectl delete pvc data-db-0 -n shop" in result.way_on
-    assert ("kubectl scale statefulset db -n shop --replicas=0" in result.way_on) is has_user
+    assert (result.outcome, result.uid, world.server.written) == (ObjectOutcome.EXISTS, made["metadata"]["uid"], [])
+    assert (planned.action, planned.next_step, planned.needs_user_action) == (
+        ObjectAction.CHANGED,
+        result.next_step,
+        True,
+    )
+    assert "kubectl patch pv v1 new" in result.next_step
+    assert "kubectl delete pvc data-db-0 -n shop" in result.next_step
+    assert ("kubectl scale statefulset db -n shop --replicas=0" in result.next_step) is has_user
 
 
 def service(**spec: Any) -> StoredObject:
@@ -156,9 +166,9 @@ def take(world: ObjectsWorld, name: str = "thief", **spec: Any) -> None:
 
 def ask(world: ObjectsWorld, wanted: StoredObject) -> str:
     """See that a Service waits for a word, and is planned with it; return the reason."""
-    asked, allowed = (world.planned(wanted, allowed=word) for word in (None, Word.NEW_ADDRESSES))
-    assert (asked.action, asked.needs) == (ObjectAction.ASK, Word.NEW_ADDRESSES)
-    assert (allowed.action, allowed.takes_new_addresses) == (ObjectAction.CREATE, True)
+    asked, allowed = (world.planned(wanted, allowed=word) for word in (None, RestoreApproval.NEW_ADDRESSES))
+    assert (asked.action, asked.required_approval) == (ObjectAction.ASK, RestoreApproval.NEW_ADDRESSES)
+    assert (allowed.action, allowed.allows_new_addresses) == (ObjectAction.CREATE, True)
     return asked.reason
 
 
@@ -185,7 +195,7 @@ def test_service_whose_address_is_taken_gets_another_one_with_a_word(orders: str
 
     ask(world, SERVICE)
 
-    assert world.restore(SERVICE, allowed=Word.NEW_ADDRESSES)["service/a"] is Outcome.CREATED
+    assert world.restore(SERVICE, allowed=RestoreApproval.NEW_ADDRESSES)["service/a"] is ObjectOutcome.CREATED
     assert world.live("Service")["spec"]["clusterIP"] != "10.0.0.7"
 
 
@@ -212,10 +222,14 @@ def test_address_that_the_server_refuses_waits_for_a_word(status: int, message: 
 
     refuse(times=1)
     refused = world.carry_out(plan)["service/a"]
-    assert (refused.outcome, refused.needs, world.names("Service")) == (Outcome.FAILED, Word.NEW_ADDRESSES, [])
+    assert (refused.outcome, refused.required_approval, world.names("Service")) == (
+        ObjectOutcome.FAILED,
+        RestoreApproval.NEW_ADDRESSES,
+        [],
+    )
 
     refuse(times=1)
-    assert world.carry_out([replace(plan[-1], takes_new_addresses=True)])["service/a"].outcome is Outcome.CREATED
+    assert world.carry_out([replace(plan[-1], allows_new_addresses=True)])["service/a"].outcome is ObjectOutcome.CREATED
     kept = chosen.keys() & world.live("Service")["spec"].keys()
     assert kept == (set() if "ipFamilies" in message else {"ipFamilies", "ipFamilyPolicy"})
 
@@ -223,13 +237,17 @@ def test_address_that_the_server_refuses_waits_for_a_word(status: int, message: 
 def test_other_refusals_cost_no_service_its_address(world: ObjectsWorld) -> None:
     """A webhook's pod may come back, too, and a fault of the server be over a second later. No word helps the rest."""
     plan = bend(world, "fail webhook create Service times=1").plan(SERVICE)
-    plan = tuple(replace(each, takes_new_addresses=True) for each in plan)
+    plan = tuple(replace(each, allows_new_addresses=True) for each in plan)
 
     invalid = bend(world, "fail invalid create Service").carry_out(plan)["service/a"]
     busy = bend(world, "server.recover; fail busy create Service times=1").carry_out(plan)["service/a"]
 
-    assert (invalid.outcome, invalid.needs, "spec.type" in invalid.detail) == (Outcome.FAILED, None, True)
-    assert (busy.outcome, world.live("Service")["spec"]["clusterIP"]) == (Outcome.CREATED, "10.0.0.7")
+    assert (invalid.outcome, invalid.required_approval, "spec.type" in invalid.detail) == (
+        ObjectOutcome.FAILED,
+        None,
+        True,
+    )
+    assert (busy.outcome, world.live("Service")["spec"]["clusterIP"]) == (ObjectOutcome.CREATED, "10.0.0.7")
 
 
 RANGES = {

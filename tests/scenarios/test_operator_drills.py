@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.config.cluster import ChangesSection
-from etcd_dr.domain.snapshots.proof import ProofOrigin, ProofResult
+from etcd_dr.domain.snapshots.verification import VerificationOrigin, VerificationResult
 from etcd_dr.errors import IdentityMissing, StoreFull, ToolMissing
-from etcd_dr.operator.snapshots import Occasion
+from etcd_dr.operator.snapshots import SnapshotRunOrigin
 from fakes.changes import RecordedLog
 from fakes.clock import MORNING
 from rows import bend, rows
 from scenarios.operator_world import DrillingWorld, scrape
 
-STORED, SCRATCH = ProofOrigin.STORED_OBJECT, ProofOrigin.SCRATCH
+STORED, SCRATCH = VerificationOrigin.STORED_OBJECT, VerificationOrigin.SCRATCH
 DRILLED = "look_at_schedule; controller.drill"
 PASSED, SUCCESS_AT = "drill_total result=passed", "drill_last_success_timestamp_seconds"
 DRILLS = {
@@ -54,7 +54,7 @@ DRILLS = {
 
 @rows("orders, drilled, shown", DRILLS)
 def test_drill_is_made_in_time(
-    tmp_path: Path, orders: str, drilled: list[ProofOrigin], shown: dict[str, float]
+    tmp_path: Path, orders: str, drilled: list[VerificationOrigin], shown: dict[str, float]
 ) -> None:
     world = bend(DrillingWorld(tmp_path), orders)
 
@@ -66,7 +66,7 @@ def test_moment_between_snapshots_is_drilled_where_changes_are_recorded(tmp_path
     """By chance, behind the snapshot before it; the drill counts for that."""
     world = DrillingWorld(tmp_path)
     world.configure(changes=ChangesSection(enabled=True))
-    [base] = bend(world, "look_at_schedule then_seconds=10").catalogue.snapshots
+    [base] = bend(world, "look_at_schedule then_seconds=10").catalog.snapshots
     log = RecordedLog(world.archive, base, world.database, encoder=world.encoder)
     world.database.put(b"/registry/configmaps/shop/a", b"one")
     log.follow(at=world.clock.now())
@@ -74,8 +74,8 @@ def test_moment_between_snapshots_is_drilled_where_changes_are_recorded(tmp_path
 
     world.controller.drill()
 
-    [(_, proof)] = world.catalogue.drills
-    assert (proof.passed, proof.drill.moment.result) == (True, ProofResult.PASSED)
+    [(_, proof)] = world.catalog.drills
+    assert (proof.passed, proof.drill.moment.result) == (True, VerificationResult.PASSED)
 
 
 @pytest.mark.parametrize("selector", ["latest-verified", "latest"])
@@ -86,9 +86,9 @@ def test_requested_drill_of_an_encrypted_snapshot_gives_advice_that_works(tmp_pa
 
     with world.scope.term() as term:
         with pytest.raises(IdentityMissing) as caught:
-            world.controller.drill_now(term, Occasion(), selector=selector)
-        outcome = world.controller.drill_now(term, Occasion(), selector="")
+            world.controller.drill_now(term, SnapshotRunOrigin(), selector=selector)
+        outcome = world.controller.drill_now(term, SnapshotRunOrigin(), selector="")
 
     assert "without spec.snapshot" in caught.value.next_step
     assert "--identity" not in caught.value.next_step
-    assert outcome.proof.passed
+    assert outcome.verification.passed

@@ -15,14 +15,14 @@ from prometheus_client import generate_latest
 
 from etcd_dr.config.cluster import ObjectivesSection
 from etcd_dr.config.model import EncryptionSection
-from etcd_dr.domain.changes.recording import RecordingState, RecordingTerms
+from etcd_dr.domain.changes.recording import RecordingSettings, RecordingState
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
 from fakes.clock import MORNING
 from fakes.codec import FakeEncoder
 from rows import bend, rows
 from scenarios.command_line import CommandLine
 from scenarios.operator_world import OperatorWorld, scrape
-from tools.metrics_page import PAGE, page
+from tools.metrics_page import PAGE, render_page
 
 CHART = Path(__file__).parents[2] / "charts" / "etcd-dr" / "files"
 
@@ -89,7 +89,7 @@ def test_scrape_shows(world: OperatorWorld, orders: str, shown: dict[str, float 
 
 def test_damage_found_by_reverification_takes_the_point_away(world: OperatorWorld) -> None:
     world.look_at_schedule(then_seconds=86_400)
-    world.store.flip_bit(world.layout.data(world.catalogue.snapshots[0].id), offset=1000)
+    world.store.flip_bit(world.layout.data(world.catalog.snapshots[0].id), offset=1000)
 
     world.controller.reverify()
 
@@ -134,7 +134,7 @@ def test_counters_begin_at_zero_and_what_goes_well_adds_no_series(world: Operato
 
 def test_what_alerts_and_dashboards_count_is_there_from_the_start(world: OperatorWorld) -> None:
     """All but errors by code, of which there are too many; the dashboards ask for those in another way."""
-    world.metrics.begin(receiver="oncall")
+    world.metrics.initialize(receiver="oncall")
     files = [file.read_text() for file in CHART.rglob("*") if file.suffix in (".yaml", ".json")]
     asked = {name for text in files for name in re.findall(r"(?:increase|rate)\((etcd_dr_\w+)", text)}
 
@@ -153,13 +153,13 @@ def test_every_metric_is_documented_and_every_documented_metric_exists(world: Op
 
     exposed = {family.name + suffixes.get(family.type, "") for family in world.metrics.registry.collect()}
 
-    assert exposed == set(re.findall(r"^\| `(etcd_dr_\w+)", page(), flags=re.MULTILINE))
+    assert exposed == set(re.findall(r"^\| `(etcd_dr_\w+)", render_page(), flags=re.MULTILINE))
     assert b"etcd_dr_build_info" in generate_latest(world.metrics.registry)
-    assert PAGE.read_text(encoding="utf-8") == page(), "write it anew: make pages"
+    assert PAGE.read_text(encoding="utf-8") == render_page(), "write it anew: make pages"
 
 
 def test_estimate_and_what_is_recorded_are_shown(world: OperatorWorld) -> None:
-    [taken], state = bend(world, "look_at_schedule").catalogue.snapshots, world.scope.state
+    [taken], state = bend(world, "look_at_schedule").catalog.snapshots, world.scope.state
     until, revision = MORNING + timedelta(seconds=5), taken.manifest.database.revision + 2
     estimate = state.readiness(MORNING).estimate
     assert (
@@ -168,8 +168,8 @@ def test_estimate_and_what_is_recorded_are_shown(world: OperatorWorld) -> None:
     )
 
     world.scope.update(
-        terms=replace(state.terms, changes=RecordingTerms(is_enabled=True)),
-        recording=RecordingState(covered_until=until, revision=revision, waiting_bytes=7, stretch=taken.id),
+        terms=replace(state.terms, changes=RecordingSettings(is_enabled=True)),
+        recording=RecordingState(covered_until=until, revision=revision, waiting_bytes=7, recording_id=taken.id),
     )
 
     shown = {"changes_waiting_bytes": 7, "changes_recording": 1}
@@ -181,9 +181,9 @@ def test_two_keys_are_a_note_and_an_identity_that_does_not_fit_is_told_once_it_i
     """The file is read with each catalogue, so a Secret that changed needs no restart."""
 
     def keys_said() -> dict[str, str]:
-        world.scope.read_catalogue()
+        world.scope.read_catalog()
         reasons = world.scope.state.readiness(world.clock.now()).reasons
-        return {r.code: r.weight.value for r in reasons if r.code.startswith("key.") and "tried" not in r.code}
+        return {r.code: r.severity.value for r in reasons if r.code.startswith("key.") and "tried" not in r.code}
 
     world.take()
     world.encoder = FakeEncoder(recipients=("age1bob",))

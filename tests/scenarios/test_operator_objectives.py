@@ -9,7 +9,7 @@ import pytest
 
 from etcd_dr.config.cluster import ObjectivesSection
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.operator.notifications import conditions_of
+from etcd_dr.domain.operator.notifications import collect_conditions
 from rows import bend
 from scenarios.operator_world import OperatorWorld, scrape
 
@@ -68,6 +68,8 @@ def test_first_look_after_a_weekend_off_wakes_nobody(world: OperatorWorld, meanw
 
     for _ in range(5):
         state = bend(world, "controller.check_health; clock.advance 240").scope.state
-        told.append({each.code for each in conditions_of(state.report, is_catching_up=state.is_catching_up)} & of_age)
+        told.append(
+            {each.code for each in collect_conditions(state.report, is_catching_up=state.is_catching_up)} & of_age
+        )
 
     assert (told[0], told[-1]) == (set(), of_age)

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
+from etcd_dr.domain.objects.inventory import NamespaceLoss, SnapshotObjects
 from etcd_dr.errors import Cancelled
-from etcd_dr.operator.object_counts import ObjectCount
+from etcd_dr.operator.object_counts import SnapshotObjectCounter
 from etcd_dr.workflows.snapshots.removal import unpin_snapshot
 from fakes.etcd_database import EtcdDatabase
 from fakes.objects import entry
@@ -30,7 +30,7 @@ class CountedWorld(OperatorWorld):
                 database.put(*entry(f"ConfigMap/{index}", namespace=namespace))
         database.compact(database.revision)
         self.share(database)
-        self.controller.look_at_schedule()
+        self.controller.check_schedule()
 
     def delete(self, **numbers: int) -> None:
         for namespace, number in numbers.items():
@@ -41,15 +41,15 @@ class CountedWorld(OperatorWorld):
     def take_next(self) -> SnapshotObjects:
         """Let an hour pass, and the snapshot be taken that is due then."""
         self.clock.advance(3600)
-        self.controller.look_at_schedule()
+        self.controller.check_schedule()
         return self.board.of("prod").objects
 
     def look(self) -> list[tuple[str, ...]]:
         """Look at the keys a minute later, make a health round, and return the namespaces of each pin."""
         self.clock.advance(60)
-        self.controller.watch_keys()
+        self.controller.check_key_count()
         self.controller.check_health()
-        return [each.pin.fall.namespaces for each in self.catalogue.snapshots if each.pin and each.pin.fall]
+        return [each.pin.fall.namespaces for each in self.catalog.snapshots if each.pin and each.pin.fall]
 
 
 def test_two_snapshots_tell_what_vanished_between_them_and_the_store_does_not(world: CountedWorld) -> None:
@@ -63,7 +63,7 @@ def test_two_snapshots_tell_what_vanished_between_them_and_the_store_does_not(wo
     assert (first.since, first.vanished) == (None, ())
     assert (second.since, second.vanished) == (
         first.taken_at,
-        (Vanished("rest", (("ConfigMap", REST),), is_gone=True),),
+        (NamespaceLoss("rest", (("ConfigMap", REST),), is_gone=True),),
     )
     assert (third.since, third.vanished) == (second.taken_at, ())
     assert b"shop" not in b"".join(world.store.body(key) for key in world.store.keys if key.endswith(".json"))
@@ -72,10 +72,10 @@ def test_two_snapshots_tell_what_vanished_between_them_and_the_store_does_not(wo
 
 def test_count_that_fails_is_logged_and_the_next_one_begins_anew(world: CountedWorld, tmp_path: Path) -> None:
     """It raises nothing: no snapshot is given up for it."""
-    count = ObjectCount(world.scope, world.context)
+    count = SnapshotObjectCounter(world.scope, world.context)
 
-    count.look_into(tmp_path / "unreadable")
-    count.publish(world.catalogue.newest, None)
+    count.count(tmp_path / "unreadable")
+    count.publish(world.catalog.newest, None)
     failed, later = world.board.of("prod").objects, world.take_next()
 
     assert (failed.counts, len(world.events.of("objects.not_counted"))) == (None, 1)
@@ -85,13 +85,13 @@ def test_count_that_fails_is_logged_and_the_next_one_begins_anew(world: CountedW
 def test_etcd_without_kubernetes_has_no_objects_and_a_count_ends_with_the_process(tmp_path: Path) -> None:
     """A large database takes half a minute."""
     world = OperatorWorld(tmp_path)
-    world.controller.look_at_schedule()
+    world.controller.check_schedule()
     assert not world.board.of("prod").objects.is_kubernetes
     (tmp_path / "plain.db").write_bytes(world.database.to_bytes())
     world.cancellation.cancel("SIGTERM")
 
     with pytest.raises(Cancelled):
-        ObjectCount(world.scope, world.context).look_into(tmp_path / "plain.db")
+        SnapshotObjectCounter(world.scope, world.context).count(tmp_path / "plain.db")
 
 
 @rows("orders", {"by the counts": "", "after a start by what the snapshot remembers": "restart; controller.refresh"})
@@ -108,7 +108,7 @@ def test_mass_deletion_is_told_with_the_command_that_undoes_it(world: CountedWor
 
 def test_pin_that_is_taken_away_while_the_rest_is_saved_stays_away(world: CountedWorld) -> None:
     """Somebody has acknowledged it already."""
-    [good], put = world.catalogue.snapshots, world.store.put
+    [good], put = world.catalog.snapshots, world.store.put
     world.look()
     world.delete(shop=SHOP)
 
@@ -120,4 +120,4 @@ def test_pin_that_is_taken_away_while_the_rest_is_saved_stays_away(world: Counte
 
     world.store.put = acknowledge  # type: ignore[assignment]  # the instant after the commit
 
-    assert (world.look(), len(world.catalogue.snapshots)) == ([], 2)
+    assert (world.look(), len(world.catalog.snapshots)) == ([], 2)

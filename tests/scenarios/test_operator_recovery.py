@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.operator.notifications import conditions_of
+from etcd_dr.domain.operator.notifications import collect_conditions
 from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState
+from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
 from etcd_dr.errors import StoreDenied
 from etcd_dr.workflows.journal.lock import acquire_lock
 from scenarios.operator_world import OperatorWorld
@@ -33,7 +33,7 @@ class WatchingWorld(OperatorWorld):
         self.elsewhere.stop_at("place_data")
         return self.elsewhere.plan
 
-    def seen(self) -> WatchedRecovery | None:
+    def seen(self) -> MonitoredRecovery | None:
         self.controller.refresh()
         answer = self.board.of("prod").recovery
         assert answer.failure is None
@@ -63,11 +63,11 @@ def test_failed_step_is_told_until_somebody_goes_on(world: WatchingWorld) -> Non
     found = world.seen()
 
     assert found is not None
-    assert found.state is WatchedState.FAILED
+    assert found.state is MonitoredRecoveryState.FAILED
     assert (world.state(plan, "failed"), world.state(plan, "running")) == (1, 0)
     written = world.value("etcd_dr_recovery_step_started_timestamp_seconds", cluster="prod", recovery=plan.recovery_id)
     assert written == found.changed_at.timestamp()
-    [condition] = conditions_of(recovery=found)
+    [condition] = collect_conditions(recovery=found)
     assert condition.code == "recovery.failed"
     assert f"etcd-dr recover resume {plan.recovery_id}" in condition.next_step
     assert f"etcd-dr recover abort {plan.recovery_id}" in condition.next_step
@@ -103,7 +103,7 @@ def test_only_new_entries_are_read_and_what_was_seen_does_not_outlive_the_store(
 
     found = world.seen()
 
-    assert (found and found.state) is WatchedState.ABORTED
+    assert (found and found.state) is MonitoredRecoveryState.ABORTED
     assert len(world.journal_reads()) == added
 
     world.store.faults.is_gone = True
@@ -121,7 +121,7 @@ def test_lock_that_somebody_left_behind_is_seen(world: WatchingWorld) -> None:
     found = world.seen()
 
     assert found is not None
-    assert (found.state, found.changed_at, found.by) == (WatchedState.LOCKED, since, "bob@office")
+    assert (found.state, found.changed_at, found.by) == (MonitoredRecoveryState.LOCKED, since, "bob@office")
 
 
 @pytest.mark.parametrize("damage", ["an entry does not parse", "an entry is gone", "the lock does not parse"])
@@ -137,10 +137,10 @@ def test_damage_is_a_value_and_hides_no_snapshot(world: WatchingWorld, damage: s
 
     found = world.seen()
 
-    assert (found and found.state) is WatchedState.DAMAGED
-    catalogue = world.board.of("prod").catalogue
-    assert catalogue is not None
-    assert len(catalogue.snapshots) == 1
+    assert (found and found.state) is MonitoredRecoveryState.DAMAGED
+    catalog = world.board.of("prod").catalog
+    assert catalog is not None
+    assert len(catalog.snapshots) == 1
 
 
 def test_right_to_the_snapshots_alone_is_enough(world: WatchingWorld) -> None:
@@ -150,6 +150,6 @@ def test_right_to_the_snapshots_alone_is_enough(world: WatchingWorld) -> None:
     world.controller.refresh()
 
     state = world.board.of("prod")
-    assert state.catalogue is not None
+    assert state.catalog is not None
     assert state.store_failure is None
     assert state.recovery.failure_code == StoreDenied.code

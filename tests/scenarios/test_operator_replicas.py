@@ -13,9 +13,9 @@ from threading import Event, Thread
 import pytest
 
 from etcd_dr.errors import StoreUnreachable
-from etcd_dr.operator.snapshots import Occasion
+from etcd_dr.operator.snapshots import SnapshotRunOrigin
 from etcd_dr.ports.operator import LeadershipMode
-from etcd_dr.workflows.snapshots.slots import KEPT_FOR
+from etcd_dr.workflows.snapshots.slots import CLAIM_RETENTION
 from fakes.object_store import FakeObjectStore
 from rows import bend, rows
 from scenarios.operator_world import scrape
@@ -44,7 +44,7 @@ SLOTS = {
     "a silent API does not end a running snapshot": ("a.look; b.look", NO_API, "a1", "a:leadership.ended"),
     "who sleeps over a slot for days commits nothing": (
         "a.look",
-        f"a.pause; clock.advance {KEPT_FOR.total_seconds() / 2 + 1}",
+        f"a.pause; clock.advance {CLAIM_RETENTION.total_seconds() / 2 + 1}",
         "",
         "a:slot.lost",
     ),
@@ -77,7 +77,7 @@ def test_slot_has_one_snapshot(world: ReplicaWorld, orders: str, in_mid_upload: 
     bend(world, orders)
 
     assert world.taken == taken
-    assert folders(world) == {str(each.id) for each in world.catalogue.snapshots}
+    assert folders(world) == {str(each.id) for each in world.catalog.snapshots}
     for name, _, event in (word.partition(":") for word in said.split()):
         assert bool(world[name].events.of(event.lstrip("!"))) is not event.startswith("!"), event
 
@@ -133,7 +133,7 @@ def test_decision_without_its_manifest_is_finished_by_another_replica(world: Rep
     assert bend(world, f"a.look; {ASLEEP}; b.look").taken == ""
     assert bend(world, "pass_seconds 60; b.look").taken == "a1"
     assert world["b"].events.of("slot.finished")
-    assert world.catalogue.snapshots[0].is_proven
+    assert world.catalog.snapshots[0].is_verified
 
 
 def test_decision_whose_answer_was_lost_is_made_good_by_its_author(world: ReplicaWorld) -> None:
@@ -159,18 +159,18 @@ def test_look_that_came_in_the_middle_of_other_work_is_made_up_for(world: Replic
     leader = bend(world, "a.look; clock.advance 3500; pass_seconds 10")["a"]
     world.in_mid_upload("clock.advance 200; a.look")
     with leader.leadership.work("prod") as term:
-        leader.controller.save_now(term, Occasion(by="alice"))
+        leader.controller.save_now(term, SnapshotRunOrigin(by="alice"))
     told = leader.looks[-1]
 
     bend(world, "pass_seconds 5; a.look")
 
     assert told <= world.clock.now()
-    assert [s.manifest.reason for s in world.catalogue.snapshots] == ["scheduled", "on-demand", "scheduled"]
+    assert [s.manifest.reason for s in world.catalog.snapshots] == ["scheduled", "on-demand", "scheduled"]
 
 
 def test_survival_mode_begins_when_no_lease_can_be_had_and_what_can_wait_waits(world: ReplicaWorld) -> None:
     """Both replicas say so and are told to look at the schedule; nobody sweeps or verifies."""
-    [saved] = bend(world, "a.look; a.looks.clear; b.looks.clear").catalogue.snapshots
+    [saved] = bend(world, "a.look; a.looks.clear; b.looks.clear").catalog.snapshots
 
     bend(world, "cut_off; pass_seconds 40; a.controller.reverify; a.controller.sweep")
 
@@ -178,8 +178,8 @@ def test_survival_mode_begins_when_no_lease_can_be_had_and_what_can_wait_waits(w
         assert each.leadership.mode is LeadershipMode.SURVIVAL
         assert scrape(each.scope, ["survival_mode"]) == {"survival_mode": 1}
         assert each.looks
-        assert "timed out" in each.leadership.silence
-    assert world.catalogue.snapshots == (saved,)
+        assert "timed out" in each.leadership.unavailable_reason
+    assert world.catalog.snapshots == (saved,)
 
 
 def test_slot_in_survival_mode_is_taken_once(world: ReplicaWorld) -> None:
@@ -231,7 +231,7 @@ def test_store_that_keeps_nobody_apart_lets_the_others_wait_the_life_of_a_claim(
     bend(world, f"{PAIR}; {NO_API}; b.look; a.look")
 
     assert world["b"].looks[-1] - world.clock.now() > LIFE / 2
-    assert (world.taken, world.catalogue.snapshots[0].manifest.commit) == ("a", "unconditional")
+    assert (world.taken, world.catalog.snapshots[0].manifest.commit) == ("a", "unconditional")
 
 
 def test_snapshot_that_was_removed_is_not_taken_again_for_its_slot(world: ReplicaWorld) -> None:
@@ -244,7 +244,7 @@ def test_snapshot_that_was_removed_is_not_taken_again_for_its_slot(world: Replic
 
 def test_claims_are_swept_after_a_week(world: ReplicaWorld) -> None:
     """And not before, so that whoever sleeps over a slot finds it settled."""
-    bend(world, f"a.look; clock.advance {KEPT_FOR.total_seconds() - 3600}; pass_seconds 40; a.controller.sweep")
+    bend(world, f"a.look; clock.advance {CLAIM_RETENTION.total_seconds() - 3600}; pass_seconds 40; a.controller.sweep")
     assert len(world.keys_below(world.layout.claims)) == 2
 
     bend(world, "clock.advance 7200; pass_seconds 40; a.controller.sweep")

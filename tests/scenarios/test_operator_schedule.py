@@ -47,7 +47,7 @@ LOOKS = {
 def test_schedule_is_kept(world: OperatorWorld, orders: str, snapshots: int, looks: str) -> None:
     bend(world, orders)
 
-    assert [each.manifest.reason for each in world.catalogue.snapshots] == ["scheduled"] * snapshots
+    assert [each.manifest.reason for each in world.catalog.snapshots] == ["scheduled"] * snapshots
     assert [f"{look:%H:%M:%S}" for look in world.looks] == [f"{look}:00" for look in looks.split()]
     assert {told.fields["error_code"] for told in world.events.of("snapshot.failed")} == (
         set() if snapshots else {"etcd.no_usable_member"}
@@ -68,7 +68,7 @@ def test_retention_follows_each_snapshot(world: OperatorWorld) -> None:
 
     world.look_at_schedule(4, then_seconds=3600)
 
-    assert (len(world.catalogue.snapshots), world.metric("retention_total result=removed")) == (2, 2)
+    assert (len(world.catalog.snapshots), world.metric("retention_total result=removed")) == (2, 2)
 
 
 def test_snapshot_does_not_wait_for_a_verification_and_retention_is_made_up_for(world: OperatorWorld) -> None:
@@ -76,16 +76,16 @@ def test_snapshot_does_not_wait_for_a_verification_and_retention_is_made_up_for(
     world.configure(retention=RetentionSection(keep_last=1, min_restore_points=1))
     world.look_at_schedule(then_seconds=3600)
 
-    with world.scope.deleting:  # as a verification holds it
+    with world.scope.deletion_lock:  # as a verification holds it
         looking = Thread(target=world.look_at_schedule, daemon=True)
         looking.start()
         looking.join(60)
         assert not looking.is_alive()
-    kept_meanwhile, again_at = len(world.catalogue.snapshots), world.looks[-1]
+    kept_meanwhile, again_at = len(world.catalog.snapshots), world.looks[-1]
     world.clock.advance((again_at - world.clock.now()).total_seconds())
     world.look_at_schedule()
 
-    assert (kept_meanwhile, len(world.catalogue.snapshots)) == (2, 1)
+    assert (kept_meanwhile, len(world.catalog.snapshots)) == (2, 1)
     assert world.looks[-1] - again_at > timedelta(minutes=30), "the next look is for the next slot"
 
 
@@ -108,7 +108,7 @@ def test_store_that_is_late_to_list_gets_no_row_of_snapshots(world: OperatorWorl
     world.look_at_schedule()
 
     world.store.list = list_all
-    assert (len(world.catalogue.snapshots), world.looks) == (1, [world.clock.now() + timedelta(minutes=1)])
+    assert (len(world.catalog.snapshots), world.looks) == (1, [world.clock.now() + timedelta(minutes=1)])
 
 
 def test_reading_that_was_under_way_hides_no_snapshot(world: OperatorWorld) -> None:
@@ -126,7 +126,7 @@ def test_reading_that_was_under_way_hides_no_snapshot(world: OperatorWorld) -> N
     world.controller.refresh()
     meanwhile.join()
 
-    assert world.scope.state.catalogue.newest == world.catalogue.snapshots[0]
+    assert world.scope.state.catalog.newest == world.catalog.snapshots[0]
 
 
 def test_round_that_failed_does_not_count_as_one_that_hangs(world: OperatorWorld) -> None:
@@ -136,7 +136,7 @@ def test_round_that_failed_does_not_count_as_one_that_hangs(world: OperatorWorld
     world.controller.check_health()
 
     assert world.events.of("health.failed")
-    assert world.scope.state.round_begun_at is None
+    assert world.scope.state.health_check_started_at is None
 
 
 def test_stop_in_the_middle_leaves_nothing_and_no_retry(world: OperatorWorld) -> None:
@@ -169,7 +169,7 @@ def test_operator_without_a_key_takes_one_snapshot_for_each_slot(world: Operator
 
     world.look_at_schedule(3, then_seconds=120)
 
-    assert len(world.catalogue.unsigned) == 1
+    assert len(world.catalog.unsigned) == 1
     assert (world.metric("restorable_points"), world.metric("snapshots_unsigned reason=older")) == (0, 1)
 
 
@@ -186,11 +186,11 @@ def test_full_store_gets_room_by_retention_and_the_snapshot_is_taken_at_once(
 ) -> None:
     """Else nothing would ever make room. Also in a store that has as many as are kept, and not one more."""
     fill(world, hours=5, keep_last=keep_last)
-    newest = world.catalogue.newest
+    newest = world.catalog.newest
 
     world.look_at_schedule()
 
-    *older, taken = world.catalogue.snapshots
+    *older, taken = world.catalog.snapshots
     assert (older[-1], len(older), taken.taken_at) == (newest, keep_last - 1, world.clock.now())
     assert not world.events.of("snapshot.failed")
 
@@ -202,17 +202,17 @@ def test_full_store_gets_room_as_time_passes(world: OperatorWorld) -> None:
     bend(world, "clock.advance 72000; look_at_schedule")
 
     assert not world.events.of("snapshot.failed")
-    assert world.catalogue.snapshots[-1].taken_at >= world.clock.now()
+    assert world.catalog.snapshots[-1].taken_at >= world.clock.now()
 
 
 def test_store_that_others_fill_loses_no_more_than_a_snapshot_needs(world: OperatorWorld) -> None:
     """The new one may fail all the same, and then the old ones are all there is."""
     fill(world, hours=6, keep_within=timedelta(hours=8))
-    before = world.catalogue.snapshots
+    before = world.catalog.snapshots
 
     bend(world, "store.faults.capacity_bytes=0; clock.advance 72000; look_at_schedule 3 then_seconds=600")
 
-    assert (len(world.events.of("snapshot.failed")), world.catalogue.snapshots) == (3, before[2:])
+    assert (len(world.events.of("snapshot.failed")), world.catalog.snapshots) == (3, before[2:])
 
 
 ADVICE = {
@@ -228,7 +228,7 @@ def test_full_store_of_which_nothing_may_go_says_what_to_do(world: OperatorWorld
 
     bend(world, "store.calls.clear; look_at_schedule")
 
-    assert len(world.catalogue.snapshots) == 3
+    assert len(world.catalog.snapshots) == 3
     assert said in str(world.events.of("snapshot.failed")[0].fields["next_step"])
     assert [operation for operation, _ in world.store.calls].count("begin_upload") == 1
 

@@ -10,12 +10,12 @@ from typing import Any
 import pytest
 
 from etcd_dr.domain.changes.recording import RecordingState
-from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
+from etcd_dr.domain.objects.inventory import NamespaceLoss, SnapshotObjects
 from etcd_dr.domain.operator.leader_status import LeaderStatus, VanishedObjects
-from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import Failure
 from etcd_dr.web.api import cluster_document
-from etcd_dr.workflows.snapshots.commit import record_proofs
+from etcd_dr.workflows.snapshots.commit import record_verifications
 from fakes.status_board import objects
 from scenarios.operator_world import scrape
 from scenarios.replica_world import Replica, ReplicaWorld
@@ -41,7 +41,7 @@ def status_of(replica: Replica) -> dict[str, Any]:
     return {key: document[key] for key in ("recoverable", "snapshots", "drills", "schedule", "vanished")}
 
 
-def losing(world: ReplicaWorld, *rows: Vanished) -> SnapshotObjects:
+def losing(world: ReplicaWorld, *rows: NamespaceLoss) -> SnapshotObjects:
     now = world.clock.now()
     return replace(objects(*rows), since=now - timedelta(hours=1), taken_at=now)
 
@@ -60,26 +60,26 @@ def test_standby_reports_a_new_snapshot_and_the_next_one(world: ReplicaWorld) ->
 def test_standby_reports_how_far_the_leader_has_recorded_changes(world: ReplicaWorld) -> None:
     world["a"].look()
     world.pass_seconds(60)
-    [snapshot] = world.catalogue.snapshots
+    [snapshot] = world.catalog.snapshots
     until = world.clock.now()
     world["a"].scope.update(
-        recording=RecordingState(until, snapshot.manifest.database.revision + 9, stretch=snapshot.id)
+        recording=RecordingState(until, snapshot.manifest.database.revision + 9, recording_id=snapshot.id)
     )
 
     world.pass_seconds(TWO_RENEWALS_SECONDS)
 
     leader, standby = (world[name].scope.state.known_changes(world.clock.now()) for name in "ab")
     assert (standby.covered_until, standby.age) == (until, leader.age)
-    assert (leader.is_received, standby.is_received) == (True, False)
+    assert (leader.is_receiving, standby.is_receiving) == (True, False)
 
 
 def test_standby_reports_a_drill(world: ReplicaWorld) -> None:
     world["a"].look()
     world.pass_seconds(TWO_RENEWALS_SECONDS)
-    [snapshot] = world.catalogue.snapshots
-    proof = snapshot.proofs[-1].replace(level=ProofLevel.RESTORABLE, at=world.clock.now())
+    [snapshot] = world.catalog.snapshots
+    proof = snapshot.verifications[-1].replace(level=VerificationLevel.RESTORABLE, at=world.clock.now())
 
-    record_proofs(world.archive, snapshot.id, [proof])
+    record_verifications(world.archive, snapshot.id, [proof])
     world["a"].controller.refresh()
     world.pass_seconds(TWO_RENEWALS_SECONDS)
 
@@ -113,7 +113,7 @@ def test_standby_follows_a_store_outage_and_its_end(world: ReplicaWorld) -> None
 
 
 def test_vanished_objects_reach_the_standby_and_survive_a_failover(world: ReplicaWorld) -> None:
-    world["a"].scope.update(objects=losing(world, Vanished("shop", (("Secret", 9),), is_gone=True)))
+    world["a"].scope.update(objects=losing(world, NamespaceLoss("shop", (("Secret", 9),), is_gone=True)))
     expected = status_of(world["a"])["vanished"]
     world.pass_seconds(TWO_RENEWALS_SECONDS)
 
@@ -153,7 +153,7 @@ def test_invalid_status_is_ignored(text: str) -> None:
 
 @pytest.mark.parametrize("name", ["shop", "x" * 100_000, "\udcff"], ids=["ordinary", "long", "not UTF-8"])
 def test_status_always_fits_into_a_lease(name: str) -> None:
-    rows = [Vanished(f"{name}-{number}", (("Secret", 1),)) for number in range(500)]
+    rows = [NamespaceLoss(f"{name}-{number}", (("Secret", 1),)) for number in range(500)]
     status = LeaderStatus(objects=VanishedObjects.summarize(objects(*rows)), last_failure=Failure("store", name, name))
 
     assert len(status.encode().encode()) < 32_000

@@ -11,9 +11,9 @@ import pytest
 
 from etcd_dr.config.cluster import TripwireSection
 from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.tripwire import PINNED_BY
 from etcd_dr.errors import AccessDenied, StoreUnreachable
 from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.workflows.snapshots.removal import pin_snapshot, unpin_snapshot
@@ -29,7 +29,7 @@ class TrippingWorld(OperatorWorld):
         super().__init__(directory, keys=200, keep_last=1)
         self.deleted = 0
         self.need_fall_of(50)
-        [self.good] = bend(self, "look_at_schedule; look").catalogue.snapshots
+        [self.good] = bend(self, "look_at_schedule; look").catalog.snapshots
 
     def need_fall_of(self, keys: int) -> None:
         self.configure(tripwire=TripwireSection(min_keys=keys))
@@ -58,7 +58,7 @@ class TrippingWorld(OperatorWorld):
 
     @property
     def pinned(self) -> list[Snapshot]:
-        return [s for s in self.catalogue.snapshots if s.pin is not None]
+        return [s for s in self.catalog.snapshots if s.pin is not None]
 
     @property
     def found(self) -> list[str]:
@@ -96,7 +96,7 @@ def test_mass_deletion(world: TrippingWorld, orders: str, pinned: list[int], fou
 
 def test_last_good_snapshot_is_pinned_and_another_one_is_taken(world: TrippingWorld) -> None:
     """The pin says why, the new snapshot why it was taken, the report what happened, the metric for an alert."""
-    [pinned, after] = bend(world, TRIPPED).catalogue.snapshots
+    [pinned, after] = bend(world, TRIPPED).catalog.snapshots
 
     assert (pinned.id, pinned.pin.by) == (world.good.id, PINNED_BY)
     assert (pinned.pin.fall.keys_before, pinned.pin.fall.keys_after, after.manifest.database.live_keys) == (200, 50, 50)
@@ -108,7 +108,7 @@ def test_last_good_snapshot_is_pinned_and_another_one_is_taken(world: TrippingWo
 
 
 def test_retention_keeps_what_the_tripwire_pinned(world: TrippingWorld) -> None:
-    [kept, _] = bend(world, f"{TRIPPED}; next_slot; next_slot; next_slot").catalogue.snapshots
+    [kept, _] = bend(world, f"{TRIPPED}; next_slot; next_slot; next_slot").catalog.snapshots
 
     assert kept.id == world.good.id
 
@@ -138,12 +138,12 @@ def test_deletion_between_a_snapshot_and_its_retention_is_told_once(world: Tripp
         return stored
 
     world.store.put = put_and_lose_keys
-    good = bend(world, "next_slot").catalogue.snapshots[-1]
+    good = bend(world, "next_slot").catalog.snapshots[-1]
 
     bend(world, "look; look")
 
     [tripped] = world.events.of("tripwire.tripped")
-    [after] = [s for s in world.catalogue.snapshots if s.manifest.reason == "mass-deletion"]
+    [after] = [s for s in world.catalog.snapshots if s.manifest.reason == "mass-deletion"]
     assert (tripped.fields["pinned"], after.manifest.database.live_keys) == (str(good.id), 50)
     assert ([s.id for s in world.pinned], world.found) == ([good.id], TOLD)
 
@@ -160,7 +160,7 @@ def test_deletion_that_goes_on_is_one_trip(world: TrippingWorld) -> None:
     bend(world, "delete 15; look; " * 10)
 
     assert len(world.pinned) == 1
-    assert [s.manifest.reason for s in world.catalogue.snapshots] == ["scheduled", "mass-deletion"]
+    assert [s.manifest.reason for s in world.catalog.snapshots] == ["scheduled", "mass-deletion"]
 
 
 @pytest.mark.parametrize("prefix", ["/registry", "/kubernetes.io", "/tenants/blue"])
@@ -176,11 +176,11 @@ def test_events_that_ran_out_while_the_operator_was_down_are_no_deletion(world: 
     for number in range(300):
         world.database.put(b"/registry/events/shop/web.%04x" % number, b"x")
     world.share(world.database)
-    newest = bend(world, "next_slot").catalogue.newest
+    newest = bend(world, "next_slot").catalog.newest
 
     bend(world, "count /registry/pods 200; restart; look")
 
-    assert (newest.manifest.database.live_keys, newest.lasting_keys, world.pinned) == (500, 200, [])
+    assert (newest.manifest.database.live_keys, newest.non_event_keys, world.pinned) == (500, 200, [])
 
 
 def test_store_that_is_gone_puts_the_trip_off_and_does_not_lose_it(world: TrippingWorld) -> None:

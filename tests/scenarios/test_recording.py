@@ -13,12 +13,12 @@ import pytest
 
 from etcd_dr.config.cluster import ChangesSection, RetentionSection
 from etcd_dr.domain.changes.change_log import ChangeLog
-from etcd_dr.domain.changes.payload import cut
+from etcd_dr.domain.changes.payload import parse_payload
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import StoreError
 from etcd_dr.operator import changes, jobs, segments
 from etcd_dr.operator.changes import ChangeRecording
-from etcd_dr.operator.snapshots import SnapshotRuns
+from etcd_dr.operator.snapshots import SnapshotRunner
 from etcd_dr.ports.operator import LeadershipMode, Term
 from etcd_dr.workflows.changes import record
 from etcd_dr.workflows.changes.compare import ChangeDigests
@@ -48,7 +48,7 @@ class RecordingWorld(OperatorWorld):
 
     def record(self) -> None:
         """Record as a process does that has just started."""
-        runs = SnapshotRuns(self.scope)
+        runs = SnapshotRunner(self.scope)
         self.recording = ChangeRecording(self.scope, runs, connector=self.connector, feeds=self.feeds)
         self.recording.start()
 
@@ -76,7 +76,7 @@ class RecordingWorld(OperatorWorld):
     def stored(self, revision: int, *, behind: Snapshot | None = None) -> int:
         """Wait until a revision is in the stretch behind a snapshot; that is the first one unless another is named."""
         stretch = (behind or self.base).id
-        self.wait_for(lambda: any(span.stretch == stretch and span.last >= revision for span in self.log.spans))
+        self.wait_for(lambda: any(span.recording_id == stretch and span.last >= revision for span in self.log.spans))
         return revision
 
 
@@ -109,7 +109,7 @@ def test_what_is_stored_is_counted(world: RecordingWorld) -> None:
 def test_a_log_that_a_snapshot_refutes_begins_anew_behind_it(world: RecordingWorld) -> None:
     second = world.take().snapshot
 
-    world.digests.settle(compared(second, world.base, agrees=False))
+    world.digests.on_snapshot_committed(compared(second, world.base, agrees=False))
     world.stored(world.write(), behind=second)
 
     [gap] = world.events.of("recording.gap")
@@ -127,9 +127,9 @@ def test_a_restored_cluster_carries_no_changes_of_the_time_before(world: Recordi
     world.cluster.elect("m1")
     world.wait_for(lambda: world.events.of("recording.gap"))
     world.write(3)
-    world.wait_for(lambda: any(span.stretch != world.base.id for span in world.log.spans))
+    world.wait_for(lambda: any(span.recording_id != world.base.id for span in world.log.spans))
 
-    assert world.log.at_revision(last - 5, world.catalogue.snapshots).snapshot.id == world.base.id
+    assert world.log.at_revision(last - 5, world.catalog.snapshots).snapshot.id == world.base.id
 
 
 def test_the_next_snapshot_tells_that_the_store_was_away(world: RecordingWorld) -> None:
@@ -154,7 +154,7 @@ def test_changes_make_room_in_a_full_store(world: RecordingWorld) -> None:
 
     world.stored(world.write())
 
-    assert [each.id for each in world.catalogue.snapshots] == [world.base.id, newest.id]
+    assert [each.id for each in world.catalog.snapshots] == [world.base.id, newest.id]
 
 
 def test_a_member_without_a_leader_is_left_until_there_is_one(world: RecordingWorld) -> None:
@@ -162,14 +162,14 @@ def test_a_member_without_a_leader_is_left_until_there_is_one(world: RecordingWo
 
     world.wait_for(lambda: world.scope.state.recording.failure is None)
     state = world.scope.state.recording
-    assert (state.gap, state.stretch, len(world.log.spans)) == (None, world.base.id, 1)
+    assert (state.gap, state.recording_id, len(world.log.spans)) == (None, world.base.id, 1)
 
 
 def test_without_leases_another_replica_records_once_the_log_stands_still(world: RecordingWorld) -> None:
     """The one that led last goes on by itself; where it is gone, two minutes tell so."""
     world.recording.stop()
     ended_at, stop = world.log.newest.until, world.cancellation
-    survivor = Term("prod", stop, stop, LeadershipMode.SURVIVAL, led_last=False)
+    survivor = Term("prod", stop, stop, LeadershipMode.SURVIVAL, was_last_leader=False)
     world.scope.leadership = FakeLeadership(LeadershipMode.SURVIVAL, term=survivor)
 
     bend(world, "write; record").stored(world.database.revision)
@@ -197,12 +197,12 @@ def test_a_snapshot_that_does_not_fit_is_not_followed_by_another_at_once(world: 
     world.feeds = FakeChangeFeeds(other := FakeCluster.of_three())
     other.hold(world.database)
     other.cluster_id += 1
-    bend(world, "record").wait_for(lambda: len(world.catalogue.snapshots) > 1)
+    bend(world, "record").wait_for(lambda: len(world.catalog.snapshots) > 1)
 
-    until = world.catalogue.newest.taken_at + timedelta(seconds=40)
+    until = world.catalog.newest.taken_at + timedelta(seconds=40)
     world.wait_for(lambda: world.clock.now() > until)
 
-    assert len(world.catalogue.snapshots) == 2
+    assert len(world.catalog.snapshots) == 2
 
 
 @rows("is_archived", {"damaged": False, "in an archive tier, and etcd has compacted since": True})
@@ -219,7 +219,7 @@ def test_a_log_whose_end_cannot_be_read_begins_anew(world: RecordingWorld, is_ar
         world.store.faults.on_chunk = refuse
         world.cluster.compact(world.database.revision)
     else:
-        world.store.plant(f"{world.layout.stretch(newest.stretch)}{newest.name}", bytes(newest.size_bytes))
+        world.store.plant(f"{world.layout.recording(newest.recording_id)}{newest.name}", bytes(newest.size_bytes))
     world.record()
 
     world.wait_for(lambda: len(world.events.of("recording.begun")) > 1)
@@ -235,11 +235,11 @@ def test_a_clock_that_was_ahead_is_not_waited_for(world: RecordingWorld, ahead: 
         wrong.setattr(world.clock, "now", lambda: true_time() + ahead)
         world.stored(world.write())
 
-    world.wait_for(lambda: any(span.stretch != world.base.id for span in world.log.spans))
+    world.wait_for(lambda: any(span.recording_id != world.base.id for span in world.log.spans))
     second = bend(world, "recording.stop; record").write()
     world.wait_for(lambda: any(span.last >= second for span in world.log.spans))
 
-    [anew] = [span for span in world.log.spans if span.stretch != world.base.id]
+    [anew] = [span for span in world.log.spans if span.recording_id != world.base.id]
     assert anew.last == second
     assert anew.since < anew.until <= world.clock.now()
     assert world.events.of("recording.gap_ended")
@@ -256,5 +256,5 @@ def test_what_the_disk_lost_is_read_from_etcd_again(world: RecordingWorld) -> No
     [span] = world.log.spans
     for segment in span.segments:
         _, payload = read_segment(world.archive, segment, decoder=world.decoder)
-        assert cut(payload, segment.name.first).next_revision == segment.name.last + 1
+        assert parse_payload(payload, segment.name.first).next_revision == segment.name.last + 1
     assert not world.events.of("recording.gap")

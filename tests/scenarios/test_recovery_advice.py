@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from datetime import timedelta
 
-from etcd_dr.domain.recovery.candidate import Candidate, Way
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.losses import NO_LOSS
-from etcd_dr.domain.recovery.plan import facts_of
+from etcd_dr.domain.recovery.plan import extract_plan_facts
 from etcd_dr.hints import hint_commands
 from fakes.clock import MORNING
 from rows import bend, rows
@@ -466,7 +466,7 @@ def test_advice_costs_no_data(row: Row) -> None:
 def test_plan_outlives_a_start_on_an_empty_disk() -> None:
     wiped, begun = (bend(AssessmentWorld(), orders).assess().assessment for orders in ("wipe cp3", FIRST_START))
 
-    assert facts_of(begun, snapshot_id="") == facts_of(wiped, snapshot_id="")
+    assert extract_plan_facts(begun, snapshot_id="") == extract_plan_facts(wiped, snapshot_id="")
 
 
 def test_refusal_has_a_command_for_each_way_that_is_open() -> None:
@@ -482,6 +482,6 @@ def test_refusal_has_a_command_for_each_way_that_is_open() -> None:
 def test_word_that_also_names_the_way_is_said_once() -> None:
     """As an imported snapshot is, which is only taken where it is named."""
     named = "--snapshot 20260820T030000Z-9f2c"
-    way = Candidate(way=Way.RESTORE, summary="", loss=NO_LOSS, named=named, needs=("--lost cp1", named))
+    way = Candidate(way=RecoveryMethod.RESTORE, summary="", loss=NO_LOSS, named=named, needs=("--lost cp1", named))
 
     assert way.command == f"{PLAN} {named} --lost cp1"

@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.members.observation import Answer, EndpointObservation
-from etcd_dr.domain.recovery.assessing import assess
-from etcd_dr.domain.recovery.assessment import Assessment, Gathered, QuorumStatus
+from etcd_dr.domain.members.observation import EndpointObservation, ProbeResult
+from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, QuorumStatus
+from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.errors import ConfigError, EtcdError, Failure, MemberTimeout, UsageError
 from etcd_dr.workflows.journal.lock import acquire_lock
-from etcd_dr.workflows.recovery.plan import facts_for
+from etcd_dr.workflows.recovery.plan import current_plan_facts
 from fakes.clock import MORNING
 from rows import bend, rows
 from scenarios.assessment_rows import Lacks, Look, Row
@@ -292,7 +292,7 @@ def test_members_under_load_do_not_differ() -> None:
     assert Look(world).summary == "held: nothing"
 
 
-def assessed_with(gathered: Gathered, *endpoints: EndpointObservation) -> Assessment:
+def assessed_with(gathered: AssessmentInput, *endpoints: EndpointObservation) -> Assessment:
     return assess(replace(gathered, observation=replace(gathered.observation, endpoints=endpoints)))
 
 
@@ -304,19 +304,19 @@ def test_learner_that_takes_no_login_hides_no_loss_of_the_quorum() -> None:
     world.stop("cp1", "cp2")
     silent = world.assess().gathered.observation.endpoints[:-1]  # the learner still names the last leader
 
-    assert assessed_with(gathered, *silent, learner).blinded == ""
-    assert "login" in assessed_with(gathered, learner).blinded
+    assert assessed_with(gathered, *silent, learner).access_problem == ""
+    assert "login" in assessed_with(gathered, learner).access_problem
 
 
 def test_missing_key_on_this_machine_says_nothing_about_members_that_run() -> None:
     world = AssessmentWorld()
-    failed: Answer[Any] = Answer.failed(Failure(ConfigError.code, "/client.key: no such file"))
+    failed: ProbeResult[Any] = ProbeResult.failed(Failure(ConfigError.code, "/client.key: no such file"))
     endpoints = [EndpointObservation(endpoint, True, status=failed) for endpoint in world.cluster.endpoints]
 
     found = assessed_with(world.assess().gathered, *endpoints)
 
     assert found.quorum is QuorumStatus.CANNOT_TELL
-    assert "/client.key" in found.blinded
+    assert "/client.key" in found.access_problem
 
 
 def test_data_from_the_future_tells_no_time() -> None:
@@ -357,7 +357,7 @@ def test_election_neither_hides_a_lost_member_nor_makes_a_plan_stale() -> None:
     assert (look.chosen, len(world.waits)) == ("replace cp1", 1)
 
     world.cluster.leader = None
-    assert look.plan.facts.changes(facts_for(look.plan, world.assess())) == ()
+    assert look.plan.facts.describe_changes(current_plan_facts(look.plan, world.assess())) == ()
 
 
 def test_member_that_has_not_heard_of_the_leader_yet_is_waited_for() -> None:

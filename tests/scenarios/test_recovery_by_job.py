@@ -16,7 +16,7 @@ from etcd_dr.adapters import fetcher
 from etcd_dr.adapters.codec import AgeIdentity, EnvelopeDecoder, EnvelopeEncoder, parse_recipients
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.platforms.data_directory import DataDirectory
-from etcd_dr.adapters.platforms.fetch_job import FetchingPod, why_failed
+from etcd_dr.adapters.platforms.fetch_job import FetchingPod, check_job_pod
 from etcd_dr.adapters.platforms.shell import LocalShell
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.errors import Cancelled, EtcdDrError, ResourceMissing, StoreError, UnsupportedFormat
@@ -44,10 +44,10 @@ class Claim:
         self.holds(PLAIN)
         pods: Any = SimpleNamespace(api=self, namespace="shop", path_of=str)
         serve: Any = lambda at: SimpleNamespace(visit=at, data=lambda: DataDirectory(at, f"{self.root}/etcd"))  # noqa: E731
-        shell = LocalShell("etcd-0", place="", cancellation=CancellationSwitch())
+        shell = LocalShell("etcd-0", location="", cancellation=CancellationSwitch())
         section = PodsSection(statefulset="etcd", image="etcd-dr:1")
         keeper = lambda: {"metadata": {"labels": {}}, "spec": {"containers": [{"volumeMounts": []}], "volumes": []}}  # noqa: E731
-        self.node = FetchingPod(shell, serve, pods=pods, section=section, keeper=keeper, pause=lambda _: None)
+        self.node = FetchingPod(shell, serve, pods=pods, section=section, pod_template=keeper, pause=lambda _: None)
 
     def holds(self, plain: bytes, cut: int = 0) -> None:
         encoder = EnvelopeEncoder(recipients=parse_recipients(str(key.to_public()) for key in (OTHER, KEY)))
@@ -127,8 +127,8 @@ def test_job_that_fails_says_why_and_leaves_nothing(claim: Claim, orders: str, s
 def test_file_that_is_not_what_its_checksums_say_is_never_placed(claim: Claim) -> None:
     fetched = claim.root / "etcd.etcd-dr-r1.partial-fetched"
     fetched.mkdir(parents=True)
-    fetcher.fetch(json.loads(fetcher.order_of(claim.download)), fetched)
-    (fetched / fetcher.FETCHED).write_bytes(PLAIN[::-1])
+    fetcher.fetch(json.loads(fetcher.serialize_order(claim.download)), fetched)
+    (fetched / fetcher.SNAPSHOT_FILE_NAME).write_bytes(PLAIN[::-1])
 
     with pytest.raises(EtcdDrError, match="NOT match"):
         claim.place()
@@ -145,17 +145,17 @@ def test_keys_that_open_other_snapshots_are_never_passed_on(claim: Claim, tmp_pa
 
 def test_pod_is_waited_for_only_while_it_may_come_to_work() -> None:
     old = pod(terminated={"exitCode": 1, "message": "python3: No module named etcd_dr.adapters.fetcher\n"})
-    making, pulling = (pod(waiting={"reason": reason}) for reason in ("ContainerCreating", "ErrImagePull"))
+    making, pulling = (pod(items={"reason": reason}) for reason in ("ContainerCreating", "ErrImagePull"))
     pods = [None, making, pod(running={}), pulling]
-    assert [bool(why_failed(each, seconds=1)) for each in pods] == [False, False, False, True]
-    assert [bool(why_failed(each, seconds=500)) for each in pods] == [True, True, False, True]
-    assert "pods.image) does not contain etcd-dr" in str(why_failed(old, seconds=1))
+    assert [bool(check_job_pod(each, seconds=1)) for each in pods] == [False, False, False, True]
+    assert [bool(check_job_pod(each, seconds=500)) for each in pods] == [True, True, False, True]
+    assert "pods.image) does not contain etcd-dr" in str(check_job_pod(old, seconds=1))
 
 
 def test_journal_says_which_way_the_data_went_and_why(tmp_path: Path) -> None:
     world, downloads = RecoveryWorld(tmp_path), []
     for node, least in zip(world.plane.nodes, (0, 0, 1 << 30), strict=True):
-        vars(node).update(fetches_from_bytes=least, place_fetched=lambda _, each, **__: downloads.append(each) or 7)
+        vars(node).update(min_fetch_bytes=least, place_fetched=lambda _, each, **__: downloads.append(each) or 7)
     world.store.fail("presign", StoreError("no such URLs"))
     facts: list[Any] = []
 

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.companions import NodeFiles
-from etcd_dr.domain.recovery.candidate import LostFiles
-from etcd_dr.domain.recovery.plan import KUBELET_LOGIN, aside_name
-from etcd_dr.domain.recovery.steps import LiftFence, PutCompanions, ReplaceFiles, StartEtcd
+from etcd_dr.adapters.companions import NodeCompanionSource
+from etcd_dr.domain.recovery.candidate import MissingCompanions
+from etcd_dr.domain.recovery.plan import KUBELET_KUBECONFIG, aside_suffix
+from etcd_dr.domain.recovery.steps import LiftFence, ReplaceFiles, RestoreCompanions, StartEtcd
 from etcd_dr.errors import AccessDenied, StepFailed, ToolFailed, UsageError
 from etcd_dr.workflows.companions import (
-    CompanionOrder,
-    choose_files,
+    CompanionRequest,
+    choose_replacement_files,
     find_missing_companions,
     read_companions,
 )
@@ -38,11 +38,11 @@ class LossyWorld(RecoveryWorld):
         del self.plane.node("cp2").files[CA]
 
     def save_with_companions(self) -> None:
-        self.save(companions=CompanionOrder([NodeFiles(lambda: self.plane, paths=[CA, SA, APISERVER])]))
+        self.save(companions=CompanionRequest([NodeCompanionSource(lambda: self.plane, paths=[CA, SA, APISERVER])]))
 
-    def lost_files(self, *, can_be_opened: bool = True) -> LostFiles:
+    def lost_files(self, *, can_be_opened: bool = True) -> MissingCompanions:
         found = find_missing_companions(self.plane, self.snapshot.manifest.companions, deadline=1.0)
-        return LostFiles(found, can_be_opened=can_be_opened)
+        return MissingCompanions(found, can_be_opened=can_be_opened)
 
 
 @pytest.fixture
@@ -54,9 +54,9 @@ def test_lost_files_are_put_back_before_etcd_starts(world: LossyWorld) -> None:
     """Each node gets its own; a file that somebody has put there since the plan was made is never replaced."""
     plan = world.restore_plan(world.lost_files())
 
-    steps = {step.node: step.paths for step in plan.steps if isinstance(step, PutCompanions)}
+    steps = {step.node: step.paths for step in plan.steps if isinstance(step, RestoreCompanions)}
     assert steps == {"cp1": (CA, SA), "cp2": (CA,)}
-    last_put = max(step.phase for step in plan.steps if isinstance(step, PutCompanions))
+    last_put = max(step.phase for step in plan.steps if isinstance(step, RestoreCompanions))
     assert last_put < min(step.phase for step in plan.steps if isinstance(step, StartEtcd))
 
     world.plane.node("cp1").files[CA] = b"newer"
@@ -71,7 +71,7 @@ def test_manifests_are_left_to_people(world: LossyWorld) -> None:
     """The kubelet would start an API server too early. A plan that replaces no file keeps its old digest."""
     plan = world.restore_plan(world.lost_files())
 
-    assert not any(APISERVER in step.paths for step in plan.steps if isinstance(step, PutCompanions))
+    assert not any(APISERVER in step.paths for step in plan.steps if isinstance(step, RestoreCompanions))
     assert any("cp1" in sentence and APISERVER in sentence for sentence in plan.afterwards)
     assert not any("cp3" in sentence and "missing" in sentence for sentence in plan.afterwards)
     assert plan.surroundings == ()
@@ -85,7 +85,7 @@ def test_no_step_puts_back_what_cannot_be_opened_or_is_not_lost(world: LossyWorl
         node.files |= dict.fromkeys((CA, SA, APISERVER), b"there")
     whole = world.restore_plan(world.lost_files())
 
-    assert not any(isinstance(step, PutCompanions) for step in (*closed.steps, *whole.steps))
+    assert not any(isinstance(step, RestoreCompanions) for step in (*closed.steps, *whole.steps))
     assert any(CA in sentence and SA in sentence for sentence in closed.afterwards)
 
 
@@ -100,12 +100,12 @@ def test_files_come_from_the_newest_snapshot_that_has_them(world: LossyWorld) ->
     assert world.plane.node("cp2").files[CA] == f"{CA} of cp2".encode()
 
 
-def put_back(world: LossyWorld, *asked: str) -> LostFiles:
+def put_back(world: LossyWorld, *asked: str) -> MissingCompanions:
     """Return what a plan is given where a person asks for these files."""
     facts = world.snapshot.manifest.companions
     assert facts is not None
     files = read_companions(world.archive, world.snapshot.id, facts, decoder=world.decoder)
-    chosen = choose_files(world.plane, files, asked, deadline=1.0)
+    chosen = choose_replacement_files(world.plane, files, asked, deadline=1.0)
     return replace(world.lost_files(), replaced=chosen, snapshot_id=str(world.snapshot.id))
 
 
@@ -122,7 +122,7 @@ def test_file_that_is_asked_for_takes_the_place_of_the_nodes_own_until_an_abort(
 
     world.stop_at("start_etcd", node="cp3")
     assert own[SA] == f"{SA} of cp3".encode()
-    assert own[f"{SA}.{aside_name(plan.recovery_id)}"] == b"of a node that was built anew"
+    assert own[f"{SA}.{aside_suffix(plan.recovery_id)}"] == b"of a node that was built anew"
 
     assert "Companion files that the recovery restored remain on the nodes." in world.abort().warnings
     assert (own[SA], world.plane.node("cp2").files[CA]) == (b"of a node that was built anew", f"{CA} of cp2".encode())
@@ -137,7 +137,7 @@ def test_only_what_the_snapshot_has_can_be_put_back(world: LossyWorld) -> None:
 
 def test_kubelet_gets_a_certificate_of_the_authority_that_is_put_back(world: LossyWorld) -> None:
     """Its own is in no snapshot, and a person makes it before anything starts: no pod would run."""
-    login = {KUBELET_LOGIN: f"cp3{KUBELET_LOGIN}"}
+    login = {KUBELET_KUBECONFIG: f"cp3{KUBELET_KUBECONFIG}"}
     lost = replace(world.lost_files(), replaced={"cp3": login}, snapshot_id=str(world.snapshot.id))
 
     kinds = [step.kind for step in world.restore_plan(lost).steps if step.node == "cp3"]
@@ -159,7 +159,7 @@ def secured(tmp_path: Path) -> RecoveryWorld:
 def passwords(world: RecoveryWorld, *, state: str = "state") -> dict[str, bytes]:
     """Return what the members are built from."""
     [path] = (world.directory / state).rglob("snapshot.db")
-    return {user.name: user.password for user in read_users(path) or ()}
+    return {user.name: user.password_hash for user in read_users(path) or ()}
 
 
 def test_changed_password_is_that_of_today_in_what_is_built(secured: RecoveryWorld) -> None:

@@ -32,7 +32,7 @@ def test_set_is_held_from_the_last_look_until_the_end(world: RecoveryWorld) -> N
         assert world.plane.is_held
         return world.facts_now()
 
-    outcome = run_plan(world.plan, world.recovery_ports(), by=ALICE, facts_now=look)
+    outcome = run_plan(world.plan, world.recovery_ports(), by=ALICE, read_facts=look)
 
     assert (world.is_recovered(), world.plane.is_held, outcome.warnings) == (True, False, ())
 
@@ -56,7 +56,7 @@ def test_stale_plan_ends_its_own_hold_and_not_that_of_a_person(world: RecoveryWo
     world.plane.is_held = was_held
 
     with pytest.raises(PlanStale):
-        run_plan(plan, world.recovery_ports(), by=ALICE, facts_now=lambda: changed)
+        run_plan(plan, world.recovery_ports(), by=ALICE, read_facts=lambda: changed)
 
     assert world.plane.is_held is was_held
 

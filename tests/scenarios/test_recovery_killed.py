@@ -14,7 +14,7 @@ import pytest
 
 from etcd_dr.adapters.journal import DirectoryJournal
 from etcd_dr.domain.recovery.journal import JournalEntry, JournalProgress, RecoveryState
-from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts
+from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
 from scenarios.recovery_world import BOB, RecoveryWorld, entry_count
 
 

@@ -6,14 +6,14 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.left_behind import ClosedWebhook
 from etcd_dr.domain.recovery.journal import EntryKind
+from etcd_dr.domain.stale_state import BlockingWebhook
 from etcd_dr.errors import ApiDenied, ApiUnreachable
-from etcd_dr.ports.kubernetes import Lead
+from etcd_dr.ports.kubernetes import LeaderLease
 from fakes.etcd_database import EtcdDatabase
 from scenarios.recovery_world import NODES, RecoveryWorld
 
-WEBHOOK = ClosedWebhook(
+WEBHOOK = BlockingWebhook(
     kind="ValidatingWebhookConfiguration", configuration="policy", place=2, service="policy/webhook", is_missing=True
 )
 PATCH = "kubectl patch validatingwebhookconfiguration policy"
@@ -45,7 +45,7 @@ def test_what_passes_by_itself_holds_up_nobody(world: RecoveryWorld) -> None:
     """A server refuses and then has no roles yet; the node that is to go ahead vanishes; a new leader is left alone."""
     world.kubernetes.failing[url("cp2")] = [ApiUnreachable("connection refused"), ("poststarthook/rbac",)]
     world.plane.node("cp1").vanish("lift_fence")
-    world.kubernetes.leads["kube-scheduler"] = new = Lead("kube-scheduler", "new", world.kubernetes.write())
+    world.kubernetes.leads["kube-scheduler"] = new = LeaderLease("kube-scheduler", "new", world.kubernetes.write())
 
     assert world.run().report.kubernetes_seconds is not None
     assert world.is_recovered()

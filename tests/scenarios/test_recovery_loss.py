@@ -7,17 +7,17 @@ from datetime import timedelta
 
 import pytest
 
-from etcd_dr.cli.output import Part, Screen, draw
-from etcd_dr.cli.recovery.pages import assessment_page, candidate_page, plan_page, said_of_members
-from etcd_dr.domain.recovery.candidate import Candidate, Way
-from etcd_dr.paste import Paste
+from etcd_dr.cli.output import PageElement, Screen, draw
+from etcd_dr.cli.recovery.pages import assessment_page, assessment_sentences, candidate_page, plan_page
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.hint_completion import HintCompleter
 from scenarios.assessment_world import CLUSTER_ID, AssessmentWorld
 
 RESTORED_ID = 0xDD
 RESTORED_REVISION = 1_069_886
 
 
-def render(page: Part) -> str:
+def render(page: PageElement) -> str:
     draw(Screen(output := io.StringIO(), columns=100), page)
     return output.getvalue()
 
@@ -45,7 +45,11 @@ def test_member_with_the_restored_data_is_listed_first(writes_after_snapshot: in
 
     methods = possible_methods(world)
 
-    assert [method.way for method in methods] == [Way.REBUILD, Way.RESTORE, Way.REPLACE]
+    assert [method.way for method in methods] == [
+        RecoveryMethod.REBUILD,
+        RecoveryMethod.RESTORE,
+        RecoveryMethod.REPLACE,
+    ]
     assert [method.loss.revisions for method in methods] == [None, None, None]
     assert "only on cp1, cp2 (revision 23)" in methods[0].loss.text
     assert "before an earlier recovery" not in " ".join(world.assess().assessment.member("cp3").evidence)
@@ -61,7 +65,7 @@ def test_member_from_before_a_recovery_is_still_recognized() -> None:
     assessment = world.assess().assessment
 
     assert "before an earlier recovery" in assessment.member("cp3").evidence[-1]
-    assert assessment.rivals == ()
+    assert assessment.foreign_members == ()
 
 
 @pytest.mark.parametrize("revision", [23, 2 * RESTORED_REVISION])
@@ -71,7 +75,7 @@ def test_starting_an_emptied_cluster_is_listed_last_with_an_unknown_loss(revisio
 
     restore, start = possible_methods(world)
 
-    assert (restore.way, start.way) == (Way.RESTORE, Way.START)
+    assert (restore.way, start.way) == (RecoveryMethod.RESTORE, RecoveryMethod.START)
     assert start.loss.revisions is None
     assert not any("from before" in reason or "is newer than" in reason for reason in restore.reasons)
 
@@ -82,7 +86,7 @@ def test_repair_of_an_emptied_cluster_does_not_claim_to_lose_nothing() -> None:
 
     restore, repair = possible_methods(world)
 
-    assert (restore.way, repair.way, repair.loss.revisions) == (Way.RESTORE, Way.REPAIR, None)
+    assert (restore.way, repair.way, repair.loss.revisions) == (RecoveryMethod.RESTORE, RecoveryMethod.REPAIR, None)
 
 
 def test_plan_states_the_discarded_writes_and_the_safety_snapshot() -> None:
@@ -111,9 +115,11 @@ def test_loss_names_the_time_of_the_last_write() -> None:
 def test_assessment_starts_with_the_missing_data_and_fits_the_terminal() -> None:
     world = emptied_after_a_restore()
     survey = world.assess()
-    methods = candidate_page(world.propose(survey), paste=None, known=said_of_members(survey.assessment), in_full=False)
+    methods = candidate_page(
+        world.propose(survey), paste=None, already_shown=assessment_sentences(survey.assessment), verbose=False
+    )
 
-    page = render(assessment_page(survey.assessment, ways=[methods]))
+    page = render(assessment_page(survey.assessment, methods=[methods]))
 
     assert page.startswith("prod: DATA LOSS: ")
     assert max(map(len, page.splitlines())) <= 100
@@ -122,7 +128,7 @@ def test_assessment_starts_with_the_missing_data_and_fits_the_terminal() -> None
 
 
 def test_assess_prints_the_restore_command_on_its_own_line() -> None:
-    page = render(assessment_page(emptied_after_a_restore().assess().assessment, paste=Paste()))
+    page = render(assessment_page(emptied_after_a_restore().assess().assessment, paste=HintCompleter()))
 
     assert any(line.startswith("  etcd-dr recover plan --roll-back --snapshot ") for line in page.splitlines())
 
@@ -177,7 +183,11 @@ def emptied_majority(request) -> AssessmentWorld:
 def test_survivor_of_an_emptied_majority_is_listed_first_but_not_recommended(emptied_majority) -> None:
     rebuild, restore, start = possible_methods(emptied_majority)
 
-    assert (rebuild.way, restore.way, start.way) == (Way.REBUILD, Way.RESTORE, Way.START)
+    assert (rebuild.way, restore.way, start.way) == (
+        RecoveryMethod.REBUILD,
+        RecoveryMethod.RESTORE,
+        RecoveryMethod.START,
+    )
     assert rebuild.needs == ("--method rebuild --member cp3",)
     assert "only on cp1, cp2" in rebuild.loss.text
     assert not any(method.is_recommended for method in (rebuild, restore, start))
@@ -189,7 +199,7 @@ def test_emptied_majority_is_rebuilt_from_the_requested_survivor(emptied_majorit
 
     plan = emptied_majority.plan()
 
-    assert (plan.chosen.way, plan.chosen.target, plan.source.revision) == (Way.REBUILD, "cp3", 116)
+    assert (plan.chosen.way, plan.chosen.target, plan.source.revision) == (RecoveryMethod.REBUILD, "cp3", 116)
 
 
 def test_member_option_alone_does_not_confirm_the_rebuild(emptied_majority) -> None:
@@ -197,10 +207,10 @@ def test_member_option_alone_does_not_confirm_the_rebuild(emptied_majority) -> N
 
     rebuild = possible_methods(emptied_majority)[0]
 
-    assert (rebuild.way, rebuild.is_ready) == (Way.REBUILD, False)
+    assert (rebuild.way, rebuild.is_ready) == (RecoveryMethod.REBUILD, False)
 
 
 def test_emptied_member_is_not_a_source_for_a_rebuild(emptied_majority) -> None:
     emptied_majority.ask("rebuild", member="cp1")
 
-    assert Way.REBUILD not in [method.way for method in possible_methods(emptied_majority)]
+    assert RecoveryMethod.REBUILD not in [method.way for method in possible_methods(emptied_majority)]

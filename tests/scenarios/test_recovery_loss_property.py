@@ -13,8 +13,8 @@ from itertools import count
 from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
-from etcd_dr.domain.recovery.candidate import Candidate, Way
-from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from scenarios.assessment_world import CLUSTER_ID, AssessmentWorld
 
 MEMBERS = ("cp1", "cp2", "cp3")
@@ -60,7 +60,7 @@ class Model:
             elif self.snapshots:
                 source = list(self.snapshots.values())[number % len(self.snapshots)]
                 cluster_ids.append(0xA00 + hours_ago)
-                bumped = max(each.revision for each in (self.current, *self.snapshots.values())) + LEAST_BUMP
+                bumped = max(each.revision for each in (self.current, *self.snapshots.values())) + MIN_BUMP
                 self._replace_cluster(Database(cluster_ids[-1], bumped, BOOTSTRAP_ENTRIES, source.writes, hours_ago))
                 self.expected = source.writes
         self.world.marker_knows(*cluster_ids)
@@ -105,12 +105,12 @@ class Model:
             if state != "running":
                 world.stop(name)
             node, created_at = world.plane.node(name), world.clock.now() - timedelta(hours=data.created_hours_ago)
-            node._data_sight = partial(replace, node._data_sight(), begun_at=created_at)
+            node._data_sight = partial(replace, node._data_sight(), created_at=created_at)
 
     def true_loss(self, method: Candidate) -> int:
-        if method.way is Way.RESTORE:
+        if method.way is RecoveryMethod.RESTORE:
             return len(self.expected - self.snapshots[method.target].writes - self.lost_before[method.target])
-        if method.way is Way.REBUILD:
+        if method.way is RecoveryMethod.REBUILD:
             return len(self.expected - self.members[method.target].writes)
         replaced = self.members.get(method.target, Database())
         return len((self.expected & replaced.writes) - self.current.writes)
@@ -144,7 +144,11 @@ def test_reported_loss_is_unknown_or_not_below_the_true_loss(
         methods += model.world.propose(survey)
 
     for method in methods:
-        if method.is_possible and method.way in (Way.RESTORE, Way.REBUILD, Way.REPLACE):
+        if method.is_possible and method.way in (
+            RecoveryMethod.RESTORE,
+            RecoveryMethod.REBUILD,
+            RecoveryMethod.REPLACE,
+        ):
             assert method.loss.revisions is None or method.loss.revisions >= model.true_loss(method), method
 
 

@@ -15,25 +15,25 @@ import pytest
 
 from etcd_dr import boltdb
 from etcd_dr.cli.output import Screen
-from etcd_dr.cli.recovery.prompts import Questions
-from etcd_dr.cli.recovery.wizard import agree_on_plan
+from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.cli.recovery.wizard import plan_interactively
 from etcd_dr.domain.changes.change_log import SegmentName
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.members.observation import Answer, Observation
+from etcd_dr.domain.members.observation import Observation, ProbeResult
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.assessment import Assessment, Gathered, MemberVerdict, QuorumStatus
-from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, Way
+from etcd_dr.domain.recovery.assessment import Assessment, AssessmentInput, MemberVerdict, QuorumStatus
+from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.journal import JournalProgress, RecoveryState, parse_plan_file, plan_document
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, TakeSnapshot
 from etcd_dr.domain.snapshots.selection import AtTime, parse_selector
 from etcd_dr.errors import Cancelled, IdentityMissing, UsageError
-from etcd_dr.paste import Paste
+from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.recovery.log_reader import LogReader
-from etcd_dr.workflows.recovery.plan import PlanAuthor, Survey, plan_recovery, propose_recovery, read_log
-from etcd_dr.workflows.recovery.session import NO_CHOICE, Choice, Look, Session
+from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
+from etcd_dr.workflows.recovery.plan import AssessmentResult, PlanAuthor, plan_recovery, propose_recovery, read_log
+from etcd_dr.workflows.recovery.session import NO_CHOICE, RecoveryChoice, RecoveryOverview, RecoverySession
 from fakes.change_log import compared
 from fakes.changes import RecordedLog
 from fakes.codec import FakeEncoder
@@ -73,21 +73,21 @@ class RecordedDisaster(RecoveryWorld):
         if self.quorum is QuorumStatus.HELD:
             members = tuple(replace(each, verdict=MemberVerdict.HEALTHY, revision=last) for each in members)
         members = tuple(replace(each, revision=self.survivors.get(each.name, each.revision)) for each in members)
-        return replace(found, quorum=self.quorum, members=members, highest_revision_seen=last)
+        return replace(found, quorum=self.quorum, members=members, highest_observed_revision=last)
 
-    def propose(self, options: PlanOptions = DEFAULT_OPTIONS) -> tuple[Survey, tuple[Candidate, ...]]:
-        now, stored, log = self.clock.now(), Answer(self.catalogue), Answer(read_change_log(self.archive))
-        survey = Survey(
-            self.assessment(), Gathered("prod", "static-pod", now, Observation(now, ()), (), stored, log=log)
+    def propose(self, options: PlanOptions = DEFAULT_OPTIONS) -> tuple[AssessmentResult, tuple[Candidate, ...]]:
+        now, stored, log = self.clock.now(), ProbeResult(self.catalog), ProbeResult(read_change_log(self.archive))
+        survey = AssessmentResult(
+            self.assessment(), AssessmentInput("prod", "static-pod", now, Observation(now, ()), (), stored, log=log)
         )
-        logged = read_log(survey, LogReader(self.archive, self.find_key, self.feeds), options=options)
-        return survey, propose_recovery(survey, options=options, logged=logged)
+        logged = read_log(survey, RecoveryLogReader(self.archive, self.find_key, self.feeds), options=options)
+        return survey, propose_recovery(survey, options=options, log_reading=logged)
 
     def back_to(self, second: int) -> PlanOptions:
-        return PlanOptions(way=Way.RESTORE, selector=AtTime(self.began + second * SECOND))
+        return PlanOptions(method=RecoveryMethod.RESTORE, selector=AtTime(self.began + second * SECOND))
 
     def restore(self, options: PlanOptions = DEFAULT_OPTIONS) -> Candidate:
-        return next(each for each in self.propose(options)[1] if each.way is Way.RESTORE)
+        return next(each for each in self.propose(options)[1] if each.way is RecoveryMethod.RESTORE)
 
     def made_plan(self, options: PlanOptions = DEFAULT_OPTIONS) -> Plan:
         survey, candidates = self.propose(options)
@@ -191,8 +191,8 @@ def test_survivor_with_less_than_the_log_is_not_recommended(world: RecordedDisas
 
     _, candidates = world.propose()
 
-    assert (candidates[0].way, candidates[0].is_recommended) == (Way.RESTORE, True)
-    rebuild = next(each for each in candidates if each.way is Way.REBUILD)
+    assert (candidates[0].way, candidates[0].is_recommended) == (RecoveryMethod.RESTORE, True)
+    rebuild = next(each for each in candidates if each.way is RecoveryMethod.REBUILD)
     assert "at least 2 revisions" in rebuild.loss.text
 
 
@@ -282,7 +282,7 @@ def test_history_that_was_restored_by_hand_since_is_named_beside_the_list(world:
     world.quorum = QuorumStatus.HELD
     began = SnapshotId.parse(f"{world.clock.now():%Y%m%dT%H%M%SZ}-0123456789ab")
     name = SegmentName(world.written, world.written, began.taken_at, began.taken_at + 5 * SECOND)
-    world.store.put(f"{world.layout.stretch(began)}{name}", b"changes", if_absent=True)
+    world.store.put(f"{world.layout.recording(began)}{name}", b"changes", if_absent=True)
 
     listed = world.restore(world.back_to(20)).given_up
 
@@ -315,19 +315,19 @@ def test_person_is_asked_to_which_moment_a_living_cluster_goes_back(world: Recor
     asked: list[PlanOptions] = []
 
     class Conversation:
-        completed = staticmethod(Paste().completed)
+        completed = staticmethod(HintCompleter().complete)
 
-        def look(self, choice: Choice) -> Look:
+        def look(self, choice: RecoveryChoice) -> RecoveryOverview:
             asked.append(choice.options)
-            return Look(*world.propose(choice.options))
+            return RecoveryOverview(*world.propose(choice.options))
 
-        def plan(self, look: Look, options: PlanOptions, chosen: Candidate | None) -> Plan:
+        def plan(self, look: RecoveryOverview, options: PlanOptions, chosen: Candidate | None) -> Plan:
             return world.made_plan(options)
 
     shown = io.StringIO()
-    questions = Questions(said, Screen(shown), subject="prod", cancellation=world.cancellation)
+    questions = Prompter(said, Screen(shown), subject="prod", cancellation=world.cancellation)
     with pytest.raises(Cancelled):
-        agree_on_plan(cast("Session", Conversation()), questions, NO_CHOICE)
+        plan_interactively(cast("RecoverySession", Conversation()), questions, NO_CHOICE)
 
     assert asked[-1].roll_back
     assert asked[-1].selector == AtTime(world.began + 20 * SECOND)

@@ -10,18 +10,18 @@ from pathlib import Path
 import pytest
 import yaml
 
-from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.nodes.disk_space import built_bytes
-from etcd_dr.domain.nodes.distributions import K3S, Server
-from etcd_dr.domain.recovery.candidate import Way
-from etcd_dr.domain.recovery.estimates import megabytes
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.nodes.disk_space import restored_size_bytes
+from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.estimates import format_size_estimate
 from etcd_dr.domain.recovery.journal import parse_plan_file, plan_document
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.new_cluster import expected_ids
-from etcd_dr.domain.recovery.new_cluster_options import Situation
-from etcd_dr.domain.recovery.planner import propose
+from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
+from etcd_dr.domain.recovery.planner import propose_candidates
 from etcd_dr.errors import SnapshotNotFound, SnapshotNotVouched
-from etcd_dr.workflows.recovery.plan import facts_for
+from etcd_dr.workflows.recovery.plan import current_plan_facts
 from fakes.clock import MORNING
 from fakes.signers import Person
 from rows import bend, rows
@@ -43,7 +43,7 @@ START = {
             "loss.seconds": 0.0,
             "loss.revisions": 0,
             "seen.highest_revision_seen": 1000,
-            "await-cluster.cluster_id": id_text(CLUSTER_ID),
+            "await-cluster.cluster_id": format_etcd_id(CLUSTER_ID),
             "await-cluster.endpoints": "https://cp1.example:2379 https://cp2.example:2379 https://cp3.example:2379",
         },
     ),
@@ -409,7 +409,9 @@ RESTORE = {
     "a disk that is too small is the obstacle": Row(
         "save size_bytes=1000000000; wipe all; node cp2 free_bytes=500000000",
         REFUSED,
-        {"restore.obstacle": f"...cp2...{megabytes(500_000_000)}...{megabytes(built_bytes(1_000_000_000))}..."},
+        {
+            "restore.obstacle": f"...cp2...{format_size_estimate(500_000_000)}...{format_size_estimate(restored_size_bytes(1_000_000_000))}..."
+        },
     ),
     "a damaged newest snapshot is passed over": Row(
         "save hours_ago=2; save state=damaged; wipe all", RESTORED, {"restore.reasons": "...S2...damaged..."}
@@ -541,9 +543,11 @@ def test_steps_of_k3s_need_no_nodes() -> None:
     """Where only the settings tell whose etcd it is, the servers have no names, and all of them have their step."""
     look = look_at("nodes; save")
 
-    ways = propose(Situation(replace(look.seen, server=Server(K3S)), look.survey.catalogue))
+    ways = propose_candidates(
+        RecoverySituation(replace(look.seen, server=DistributionServer(K3S)), look.survey.catalog)
+    )
 
-    restore = next(way for way in ways if way.way is Way.RESTORE)
+    restore = next(way for way in ways if way.way is RecoveryMethod.RESTORE)
     assert any(step.startswith("Join each remaining server") for step in restore.manual_steps)
 
 
@@ -582,8 +586,8 @@ def test_expected_ids_follow_from_urls_and_a_new_token(size: int) -> None:
     cluster_id, members = expected_ids(builds[0].initial_cluster, expected.token)
 
     assert [(build.member, build.token) for build in builds] == [(f"cp{n + 1}", expected.token) for n in range(size)]
-    assert expected.cluster_id == id_text(cluster_id) != id_text(CLUSTER_ID)
-    assert {m.name: m.id for m in expected.members} == {name: id_text(id_) for name, id_ in members.items()}
+    assert expected.cluster_id == format_etcd_id(cluster_id) != format_etcd_id(CLUSTER_ID)
+    assert {m.name: m.id for m in expected.members} == {name: format_etcd_id(id_) for name, id_ in members.items()}
     assert all(all(look.at(f"{kind}.undo")) for kind in ("stop-etcd", "set-data-aside", "place-data", "start-etcd"))
 
 
@@ -628,7 +632,7 @@ def test_plan_is_stale_when_a_member_comes_back_or_its_snapshot_is_lost() -> Non
     plan, chosen = world.plan(), world.meanings["S1"]
 
     def changes(orders: str = "") -> tuple[str, ...]:
-        return plan.facts.changes(facts_for(plan, bend(world, orders).assess()))
+        return plan.facts.describe_changes(current_plan_facts(plan, bend(world, orders).assess()))
 
     assert changes("clock.advance 600; save") == ()
     for key in [key for key in world.store.keys if chosen in key]:
@@ -649,5 +653,5 @@ def test_plan_names_the_unsigned_snapshot_that_a_person_trusted(tmp_path: Path) 
 
     assert plan.trusted_unsigned == (chosen,)
     assert parse_plan_file(json.dumps(plan_document(plan)).encode(), subject="plan.json") == plan
-    assert facts_for(plan, world.assess(plan.trusted_unsigned)).snapshot_id == chosen
-    assert facts_for(plan, world.assess()).snapshot_id == ""
+    assert current_plan_facts(plan, world.assess(plan.trusted_unsigned)).snapshot_id == chosen
+    assert current_plan_facts(plan, world.assess()).snapshot_id == ""

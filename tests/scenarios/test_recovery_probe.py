@@ -2,7 +2,7 @@
 
 import pytest
 
-from etcd_dr.domain.recovery.candidate import Way
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from scenarios.assessment_world import AssessmentWorld
 
 
@@ -14,7 +14,7 @@ def test_repair_warns_about_a_short_liveness_probe(liveness_seconds, warning_cou
     world.launch("all", liveness_seconds=liveness_seconds)
     world.alarm("cp2", "NOSPACE")
 
-    [repair] = [method for method in world.propose(world.assess()) if method.way is Way.REPAIR]
+    [repair] = [method for method in world.propose(world.assess()) if method.way is RecoveryMethod.REPAIR]
 
     assert repair.is_recommended
     assert len(repair.warnings) == warning_count

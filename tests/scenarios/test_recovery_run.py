@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.readiness.verdict import ReadinessFacts, judge_readiness
+from etcd_dr.domain.readiness.verdict import ReadinessFacts, evaluate_readiness
 from etcd_dr.domain.recovery.journal import EntryKind, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.plan import PlanFacts
-from etcd_dr.domain.recovery.steps import ByHand
+from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.errors import (
     Busy,
     Cancelled,
@@ -34,9 +34,9 @@ from etcd_dr.ports.codec import Encoder
 from etcd_dr.workflows.clusters import read_marker
 from etcd_dr.workflows.journal.lock import acquire_lock
 from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
+from etcd_dr.workflows.recovery.execution import RecoveryStepDependencies
 from etcd_dr.workflows.recovery.run import abort_recovery, run_plan
-from etcd_dr.workflows.recovery.work import RecoveryStepDependencies
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from fakes.signers import Person, signatures_of
 from scenarios.recovery_world import ALICE, BOB, NODES, RecoveryWorld, when_done
 
@@ -108,7 +108,7 @@ def test_recovery_leaves_a_report_and_no_database_in_clear(world: RecoveryWorld)
     marker = read_marker(world.archive)
     assert marker is not None
     assert marker.etcd_cluster_ids == (world.snapshot.manifest.source.cluster_id, f"{world.cluster.cluster_id:x}")
-    assert len(world.catalogue.snapshots) == 2
+    assert len(world.catalog.snapshots) == 2
 
 
 def test_finished_recovery_proves_more_than_a_drill_and_is_neither_repeated_nor_aborted(world: RecoveryWorld) -> None:
@@ -116,10 +116,10 @@ def test_finished_recovery_proves_more_than_a_drill_and_is_neither_repeated_nor_
 
     def readiness() -> set[str]:
         now, archive = world.clock.now(), world.archive
-        read_catalogue(archive, with_recoveries=True)
-        catalogue = read_catalogue(archive, with_recoveries=True)
-        facts = ReadinessFacts(cluster="prod", now=now, catalogue=catalogue, read_at=now)
-        return {each.code for each in judge_readiness(facts).reasons} & {"drill.never", "recovery.proven"}
+        read_catalog(archive, with_recoveries=True)
+        catalog = read_catalog(archive, with_recoveries=True)
+        facts = ReadinessFacts(cluster="prod", now=now, catalog=catalog, read_at=now)
+        return {each.code for each in evaluate_readiness(facts).reasons} & {"drill.never", "recovery.proven"}
 
     assert readiness() == {"drill.never"}
     world.run()
@@ -195,7 +195,7 @@ def test_member_that_stands_still_for_some_seconds_makes_no_plan_stale(world: Re
     plan = world.plan
     looks = [*[plan.facts.model_copy(update={"standing": "lost"})] * 5, plan.facts]
 
-    outcome = run_plan(plan, world.recovery_ports(), by="me", facts_now=lambda: looks.pop(0))
+    outcome = run_plan(plan, world.recovery_ports(), by="me", read_facts=lambda: looks.pop(0))
 
     assert (outcome.state, looks) == (RecoveryState.FINISHED, [])
 
@@ -206,7 +206,7 @@ def test_last_look_that_is_stopped_locks_nobody_out(world: RecoveryWorld) -> Non
         return world.plan.facts.model_copy(update={"standing": "lost"})
 
     with pytest.raises(Cancelled) as raised:
-        run_plan(world.plan, world.recovery_ports(), by="me", facts_now=look)
+        run_plan(world.plan, world.recovery_ports(), by="me", read_facts=look)
 
     assert "etcd-dr recover plan" in raised.value.next_step
     assert "recover resume" not in raised.value.next_step
@@ -340,7 +340,9 @@ def test_ctrl_c_is_heard_at_once_and_leaves_a_journal_that_resume_understands(
 
 @pytest.mark.slow
 def test_step_for_a_person_stops_the_run_and_resume_goes_on_behind_it(world: RecoveryWorld) -> None:
-    hand = ByHand(id="00-by-hand", phase=-1, title="by hand", why="nobody can", check="said", instruction="plug it in")
+    hand = ManualStep(
+        id="00-by-hand", phase=-1, title="by hand", why="nobody can", check="said", instruction="plug it in"
+    )
 
     with pytest.raises(HandsNeeded, match="plug it in") as raised:
         world.run(world.plan.model_copy(update={"steps": (hand, *world.plan.steps)}))
@@ -361,7 +363,7 @@ def test_step_for_a_person_stops_the_run_and_resume_goes_on_behind_it(world: Rec
 def test_manual_step_shows_its_task_and_command(
     world: RecoveryWorld, instruction: str, task: str, commands: list[str]
 ) -> None:
-    manual_step = ByHand(id="00-by-hand", phase=-1, title="manual step", instruction=instruction)
+    manual_step = ManualStep(id="00-by-hand", phase=-1, title="manual step", instruction=instruction)
 
     with pytest.raises(HandsNeeded) as raised:
         world.run(world.plan.model_copy(update={"steps": (manual_step, *world.plan.steps)}))

@@ -8,8 +8,8 @@ from typing import get_args
 
 import pytest
 
-from etcd_dr.domain.cluster import Alarm, id_text
-from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry, RecoveryState
+from etcd_dr.domain.cluster import Alarm, format_etcd_id
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.steps import (
     AddLearner,
     CompactHistory,
@@ -29,10 +29,10 @@ from etcd_dr.errors import (
     StepFailed,
     VerificationFailed,
 )
-from etcd_dr.workflows.journal.store import Recorder
+from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery import cluster_steps
-from etcd_dr.workflows.recovery.executor import PROCEDURES
-from etcd_dr.workflows.recovery.work import Work
+from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.executor import STEP_HANDLERS
 from fakes.etcd import FakeEtcdMember, FakeMember
 from scenarios.recovery_world import ALICE, RecoveryWorld
 
@@ -51,10 +51,10 @@ def test_every_kind_of_step_has_a_procedure_and_what_changes_a_node_can_be_undon
     [union, _] = get_args(Step)
     changing = {"fence-writers", "lift-fence", "stop-etcd", "set-data-aside", "place-data", "start-etcd"}
 
-    assert set(PROCEDURES) == {
+    assert set(STEP_HANDLERS) == {
         kind for step in get_args(union) for kind in get_args(step.model_fields["kind"].annotation)
     }
-    assert {kind for kind, procedure in PROCEDURES.items() if procedure.undo is not None} >= changing
+    assert {kind for kind, procedure in STEP_HANDLERS.items() if procedure.undo is not None} >= changing
 
 
 def test_damaged_snapshot_touches_no_node(world: RecoveryWorld) -> None:
@@ -219,7 +219,9 @@ def test_hash_of_one_member_is_not_accepted_for_another(world: RecoveryWorld, mo
             patch.setattr(cluster, "at", lambda _: cluster.members[0])
             return hash_kv(connection, **options)
 
-    monkeypatch.setattr(cluster_steps, "_side_by_side", lambda ask, places: {place: ask(place) for place in places})
+    monkeypatch.setattr(
+        cluster_steps, "_query_concurrently", lambda ask, places: {place: ask(place) for place in places}
+    )
     monkeypatch.setattr(FakeEtcdMember, "hash_kv", hash_through_balancer)
 
     with pytest.raises(StepFailed, match="verify-cluster"):
@@ -230,43 +232,47 @@ def test_hash_of_one_member_is_not_accepted_for_another(world: RecoveryWorld, mo
 
 
 @pytest.fixture
-def work(world: RecoveryWorld) -> Iterator[Work]:
+def work(world: RecoveryWorld) -> Iterator[RecoveryExecution]:
     world.start_members()
     ports = world.recovery_ports()
     plan = world.restore_plan().model_copy(update={"expected": None})  # it changes a living cluster
-    with ports.work_places.hold(plan.recovery_id) as place:
-        yield Work(plan, ports, place, Recorder(plan, ports.journal, ports.context, by=ALICE))
+    with ports.work_places.acquire(plan.recovery_id) as place:
+        yield RecoveryExecution(plan, ports, place, JournalRecorder(plan, ports.journal, ports.context, by=ALICE))
 
 
-def carry_out(step: Step, work: Work) -> Facts:
-    return PROCEDURES[step.kind].carry_out(step, work)
+def carry_out(step: Step, work: RecoveryExecution) -> StepFacts:
+    return STEP_HANDLERS[step.kind].execute(step, work)
 
 
 def removal(member: FakeMember) -> Step:
-    return RemoveMember(id="03-remove", phase=2, member=member.name, member_id=id_text(member.id), **WORDS)
+    return RemoveMember(id="03-remove", phase=2, member=member.name, member_id=format_etcd_id(member.id), **WORDS)
 
 
 def learners(world: RecoveryWorld) -> list[int]:
     return [member.id for member in world.cluster.members if member.is_learner]
 
 
-def test_member_that_was_removed_in_this_second_is_added_in_the_next(world: RecoveryWorld, work: Work) -> None:
+def test_member_that_was_removed_in_this_second_is_added_in_the_next(
+    world: RecoveryWorld, work: RecoveryExecution
+) -> None:
     """Its id would be the removed one's."""
-    admin = world.admins.administer(world.cluster.members[0].endpoint)
+    admin = world.admins.connect_admin(world.cluster.members[0].endpoint)
     removed = admin.add_learner(URLS, deadline=1.0)
     admin.remove_member(removed.id, deadline=1.0)
 
     facts = carry_out(ADD, work)
 
     assert learners(world) != [removed.id]
-    assert facts == {"member_id": id_text(learners(world)[0]), "was_there": False}
+    assert facts == {"member_id": format_etcd_id(learners(world)[0]), "was_there": False}
 
 
-def test_addition_and_promotion_that_were_cut_off_are_not_asked_for_again(world: RecoveryWorld, work: Work) -> None:
+def test_addition_and_promotion_that_were_cut_off_are_not_asked_for_again(
+    world: RecoveryWorld, work: RecoveryExecution
+) -> None:
     """etcd says that the request timed out, and it may be done all the same."""
     world.admins.cut_off |= {"add_learner", "promote"}
 
-    assert carry_out(ADD, work) == {"member_id": id_text(learners(world)[0]), "was_there": True}
+    assert carry_out(ADD, work) == {"member_id": format_etcd_id(learners(world)[0]), "was_there": True}
     world.admins.lagging.clear()
     carry_out(PROMOTE, work)
 
@@ -274,7 +280,9 @@ def test_addition_and_promotion_that_were_cut_off_are_not_asked_for_again(world:
 
 
 @pytest.mark.parametrize("leader", ["m1", "m3"])
-def test_learner_is_promoted_by_the_leader_where_etcd_has_users(world: RecoveryWorld, work: Work, leader: str) -> None:
+def test_learner_is_promoted_by_the_leader_where_etcd_has_users(
+    world: RecoveryWorld, work: RecoveryExecution, leader: str
+) -> None:
     world.admins.has_users, world.cluster.leader = True, leader
     carry_out(ADD, work)
     world.admins.lagging.clear()
@@ -284,7 +292,7 @@ def test_learner_is_promoted_by_the_leader_where_etcd_has_users(world: RecoveryW
     assert (learners(world), len(world.cluster.members)) == ([], 4)
 
 
-def test_member_is_not_defragmented_in_place_of_another(world: RecoveryWorld, work: Work) -> None:
+def test_member_is_not_defragmented_in_place_of_another(world: RecoveryWorld, work: RecoveryExecution) -> None:
     world.cluster.raise_alarm("m2", "NOSPACE")
     step = DefragmentMember(id="defragment-m2", phase=1, member="m2", endpoint=world.cluster["m1"].endpoint, **WORDS)
 
@@ -294,7 +302,7 @@ def test_member_is_not_defragmented_in_place_of_another(world: RecoveryWorld, wo
     assert "defragment" not in {call for _, call in world.cluster.calls}
 
 
-def test_member_whose_removal_was_cut_off_is_removed_once(world: RecoveryWorld, work: Work) -> None:
+def test_member_whose_removal_was_cut_off_is_removed_once(world: RecoveryWorld, work: RecoveryExecution) -> None:
     gone = world.cluster["m3"]
     world.admins.cut_off.add("remove_member")
 
@@ -303,17 +311,17 @@ def test_member_whose_removal_was_cut_off_is_removed_once(world: RecoveryWorld, 
     assert [call for _, call in world.cluster.calls].count("remove_member") == 1
 
 
-def test_learner_is_taken_out_though_its_removal_is_cut_off(world: RecoveryWorld, work: Work) -> None:
+def test_learner_is_taken_out_though_its_removal_is_cut_off(world: RecoveryWorld, work: RecoveryExecution) -> None:
     carry_out(ADD, work)
     world.admins.cut_off.add("remove_member")
 
-    PROCEDURES[ADD.kind].undo(ADD, work)
+    STEP_HANDLERS[ADD.kind].undo(ADD, work)
 
     assert not learners(world)
 
 
 @pytest.mark.parametrize("call", ["add_learner", "promote", "remove_member"])
-def test_change_that_comes_through_late_is_no_failure(world: RecoveryWorld, work: Work, call: str) -> None:
+def test_change_that_comes_through_late_is_no_failure(world: RecoveryWorld, work: RecoveryExecution, call: str) -> None:
     """Cut off by an election, it is not in the member list yet, and then etcd refuses to do it a second time."""
     world.admins.late.add(call)
 
@@ -328,14 +336,14 @@ def test_change_that_comes_through_late_is_no_failure(world: RecoveryWorld, work
     assert len(world.cluster.members) == 3
 
 
-def test_change_that_is_refused_on_and_on_ends_with_the_reason(world: RecoveryWorld, work: Work) -> None:
+def test_change_that_is_refused_on_and_on_ends_with_the_reason(world: RecoveryWorld, work: RecoveryExecution) -> None:
     world.admins.too_few_started = True
 
     with pytest.raises(MemberTimeout, match="not enough started members"):
         carry_out(removal(world.cluster["m3"]), work)
 
 
-def test_missing_right_is_told_rather_than_a_member_that_is_down(world: RecoveryWorld, work: Work) -> None:
+def test_missing_right_is_told_rather_than_a_member_that_is_down(world: RecoveryWorld, work: RecoveryExecution) -> None:
     """The last one that is asked may be the one that was lost, and waiting for it would help nobody."""
     first, *_, last = world.cluster.members
     for member in world.cluster.members:
@@ -346,7 +354,7 @@ def test_missing_right_is_told_rather_than_a_member_that_is_down(world: Recovery
         carry_out(removal(first), work)
 
 
-def test_history_is_compacted_though_the_answer_was_cut_off(world: RecoveryWorld, work: Work) -> None:
+def test_history_is_compacted_though_the_answer_was_cut_off(world: RecoveryWorld, work: RecoveryExecution) -> None:
     world.admins.cut_off.add("compact")
 
     facts = carry_out(CompactHistory(id="01-compact", phase=0, **WORDS), work)
@@ -354,7 +362,9 @@ def test_history_is_compacted_though_the_answer_was_cut_off(world: RecoveryWorld
     assert facts == {"was_compacted": True, "revision": world.cluster.members[0].compact_revision}
 
 
-def test_long_work_that_an_election_cuts_off_at_its_end_is_done_again(world: RecoveryWorld, work: Work) -> None:
+def test_long_work_that_an_election_cuts_off_at_its_end_is_done_again(
+    world: RecoveryWorld, work: RecoveryExecution
+) -> None:
     """The patience is for the election, and is not used up by what went before."""
     begun, tries = world.clock.monotonic(), []
 
@@ -369,7 +379,7 @@ def test_long_work_that_an_election_cuts_off_at_its_end_is_done_again(world: Rec
     assert len(tries) == 2
 
 
-def test_alarm_is_disarmed_though_the_answer_was_cut_off(world: RecoveryWorld, work: Work) -> None:
+def test_alarm_is_disarmed_though_the_answer_was_cut_off(world: RecoveryWorld, work: RecoveryExecution) -> None:
     """The second look finds none, and the journal says all the same which one it was."""
     world.cluster.raised_alarms = [Alarm(world.cluster.members[0].id, "NOSPACE")]
     world.admins.cut_off.add("disarm")
@@ -381,7 +391,7 @@ def test_alarm_is_disarmed_though_the_answer_was_cut_off(world: RecoveryWorld, w
     assert not world.cluster.raised_alarms
 
 
-def test_voter_without_its_data_is_never_let_back(world: RecoveryWorld, work: Work) -> None:
+def test_voter_without_its_data_is_never_let_back(world: RecoveryWorld, work: RecoveryExecution) -> None:
     """Under its old id it might vote against what it agreed to before."""
     with pytest.raises(RecoveryError) as raised:
         carry_out(ADD.model_copy(update={"member": "m2", "peer_urls": ("https://m2.example:2380",)}), work)

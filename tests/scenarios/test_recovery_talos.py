@@ -17,15 +17,15 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.adapters.journal import DirectoryJournal, DirectoryWorkPlaces
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.cli.output import Screen
-from etcd_dr.cli.recovery.result_pages import RunPage
+from etcd_dr.cli.recovery.result_pages import RecoveryProgressPrinter
 from etcd_dr.domain.cluster import Alarm, Member
-from etcd_dr.domain.database import DATABASE
+from etcd_dr.domain.database import MEMBER_DATABASE_PATH
 from etcd_dr.domain.nodes import talos
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry, RecoveryState, parse_plan_file
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryState, StepFacts, parse_plan_file
 from etcd_dr.domain.recovery.plan import Plan, SourceChoice
 from etcd_dr.domain.recovery.talos import REPLACE_CONTAINER
 from etcd_dr.errors import (
@@ -38,11 +38,11 @@ from etcd_dr.errors import (
     VerificationFailed,
 )
 from etcd_dr.workflows.journal.status import read_recovery
-from etcd_dr.workflows.journal.store import Recorder
+from etcd_dr.workflows.journal.store import JournalRecorder
 from etcd_dr.workflows.recovery import member_steps, talos_steps
 from etcd_dr.workflows.recovery.cluster_steps import await_members
+from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryLimits, RecoveryPorts
 from etcd_dr.workflows.recovery.run import RecoveryOutcome, abort_recovery, resume_recovery, run_plan
-from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts, Work
 from fakes.etcd import FakeCluster, FakeMember
 from fakes.etcd_admin import FakeAdminConnector
 from fakes.talos import FakeFleet, FakeNode
@@ -102,14 +102,14 @@ class TalosWorld(World):
             if talos.DATABASE_FILE in node.files:
                 node.files[talos.DATABASE_FILE] = [self.database.to_bytes()]
         return RecoveryPorts(
-            tools=replace(self.ports, files=PartFiles()),
+            tools=replace(self.ports, files=AtomicFileSink()),
             etcd=self.etcd,
             talos=self.fleet,
             pause=self._pause,
             journal=DirectoryJournal(self.directory / "state"),
-            work_places=DirectoryWorkPlaces(self.directory / "state"),
+            work_places=LocalWorkDirectories(self.directory / "state"),
             without_store=True,
-            limits=RecoveryLimits(look_again_seconds=self.look_every, reboot_deadline=60.0),
+            limits=RecoveryLimits(poll_interval_seconds=self.look_every, reboot_deadline=60.0),
         )
 
     def after(self, seconds: float, order: str) -> None:
@@ -155,19 +155,21 @@ class TalosWorld(World):
         self.cp1.publish(talos.MACHINE_TYPE, "machine-type", machine_type)
 
     def fill_disk(self) -> None:
-        self.cp1.var = talos.MountUse("/var", 50 << 30, 1024)
+        self.cp1.var = talos.MountUsage("/var", 50 << 30, 1024)
 
     def plan_too(self, *, wipe: bool = False, reboot: bool = False) -> None:
         later = [*([WIPE] if wipe else []), *([steps.TalosReboot(node=ONE, **STEP)] if reboot else [])]
         self.plan = self.plan.model_copy(update={"steps": tuple(later)})
 
     @contextmanager
-    def work(self) -> Iterator[Work]:
+    def work(self) -> Iterator[RecoveryExecution]:
         ports = self.recovery
-        with ports.work_places.hold(self.plan.recovery_id) as place:
-            yield Work(self.plan, ports, place, Recorder(self.plan, ports.journal, ports.context, by=ALICE))
+        with ports.work_places.acquire(self.plan.recovery_id) as place:
+            yield RecoveryExecution(
+                self.plan, ports, place, JournalRecorder(self.plan, ports.journal, ports.context, by=ALICE)
+            )
 
-    def tells(self, act: Callable[[Any, Work], Facts], step: object, expected: Told) -> Told:
+    def tells(self, act: Callable[[Any, RecoveryExecution], StepFacts], step: object, expected: Told) -> Told:
         """Carry out a step, and return what it tells under the expected keys; of a sentence, the part that is there."""
         with self.work() as work:
             begun = self.clock.monotonic()
@@ -182,7 +184,7 @@ class TalosWorld(World):
 
     def run(self, name: str) -> RecoveryOutcome:
         self.plan = stored(name)
-        return run_plan(self.plan, self.recovery, by=ALICE, facts_now=lambda: self.plan.facts)
+        return run_plan(self.plan, self.recovery, by=ALICE, read_facts=lambda: self.plan.facts)
 
 
 @pytest.fixture
@@ -296,7 +298,7 @@ def test_bootstrap(world: TalosWorld, orders: str, told: Told) -> None:
     [step] = [step for step in world.plan.steps if isinstance(step, steps.TalosBootstrap)]
     bend(world, f"cp1.lose_data; cp2.lose_data; cp3.lose_data; status cp1 member_id=0x5D8C4FC53E3A81C7; {orders}")
     with world.work() as work:
-        built = work.place.path("built", step.member) / DATABASE
+        built = work.workspace.path("built", step.member) / MEMBER_DATABASE_PATH
     built.parent.mkdir(parents=True)
     built.write_bytes(b"a database")
 
@@ -387,7 +389,7 @@ def test_copy_of_a_node_has_all_but_the_room_for_the_next_log(world: TalosWorld)
 
     with world.work() as work:
         facts = talos_steps.copy_data(steps.TalosCopyData(node=ONE, **STEP), work)
-        copied = work.place.names(work.place.path("copies", ONE, "wal"))
+        copied = work.workspace.names(work.workspace.path("copies", ONE, "wal"))
 
     assert (facts["files"], sorted(copied)) == (3, ["0-0.wal", "broken.tmp"])
 
@@ -424,7 +426,7 @@ def test_stored_repair_is_gone_on_with_or_ended_where_it_stopped(world: TalosWor
         assert abort_recovery(plan.recovery_id, ports, by=ALICE).state is end
     else:
         world.cp1.failures.clear()
-        outcome = resume_recovery(plan.recovery_id, ports, by=ALICE, facts_now=lambda: plan.facts)
+        outcome = resume_recovery(plan.recovery_id, ports, by=ALICE, read_facts=lambda: plan.facts)
         assert (outcome.state, outcome.report and outcome.report.verification["members"]) == (end, 3)
 
 
@@ -457,6 +459,6 @@ def test_nodes_that_join_are_shown_while_they_are_waited_for() -> None:
         number=1, recovery_id=plan.recovery_id, at=plan.made_at, kind=EntryKind.INTENT, step=waits.id, by=ALICE
     )
 
-    RunPage(Screen(out), plan).show(begun)
+    RecoveryProgressPrinter(Screen(out), plan).show(begun)
 
     assert "wait until 10.0.0.1, 10.0.0.2 joined ..." in out.getvalue()

@@ -12,14 +12,14 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.adapters.journal import DirectoryJournal, DirectoryWorkPlaces
+from etcd_dr.adapters.journal import DirectoryJournal, LocalWorkDirectories
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
-from etcd_dr.adapters.kubernetes.volumes import SetVolumes
-from etcd_dr.domain.members.observation import Answer
-from etcd_dr.domain.recovery.volumes import GIVEN_UP
+from etcd_dr.adapters.kubernetes.volumes import StatefulSetVolumes
+from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.recovery.volumes import ABANDONED_ANNOTATION
 from etcd_dr.errors import ApiUnreachable, Failure, ResourceMissing, StepFailed
+from etcd_dr.workflows.recovery.execution import RecoveryPorts
 from etcd_dr.workflows.recovery.run import abort_recovery, resume_recovery, run_plan
-from etcd_dr.workflows.recovery.work import RecoveryPorts
 from fakes.control_plane import FakeData, FakeNode
 from fakes.statefulset import Document, SetDocuments
 from rows import bend, rows
@@ -56,7 +56,7 @@ class VolumeWorld(AssessmentWorld):
         self.set.claims, self.seen_as = {}, {"statefulset": None}
 
     def may_not_list(self) -> None:
-        self.seen_as = {"volumes": Answer.failed(Failure("kubernetes.denied", "forbidden"))}
+        self.seen_as = {"volumes": ProbeResult.failed(Failure("kubernetes.denied", "forbidden"))}
 
     def volume(self, name: str, **fields: Any) -> None:
         """Let a volume hold other data; without fields, remove it."""
@@ -125,22 +125,22 @@ class VolumeWorld(AssessmentWorld):
     @property
     def given_up(self) -> str:
         return " ".join(
-            n for n, each in self.set.volumes.items() if GIVEN_UP in each["metadata"].get("annotations", ())
+            n for n, each in self.set.volumes.items() if ABANDONED_ANNOTATION in each["metadata"].get("annotations", ())
         )
 
     @property
     def acting(self) -> RecoveryPorts:
         root, api = self.directory / "recoveries", StatefulSetApi(self, "etcd")  # type: ignore[arg-type]
-        journal, places = DirectoryJournal(root), DirectoryWorkPlaces(root)
+        journal, places = DirectoryJournal(root), LocalWorkDirectories(root)
         ports = RecoveryPorts(self.ports, self.admins, self.clock.advance, journal, places, self.plane)
-        return replace(ports, volumes=lambda: SetVolumes(api), without_store=True)
+        return replace(ports, volumes=lambda: StatefulSetVolumes(api), without_store=True)
 
     def run(self) -> None:
         self.made = self.plan()
-        run_plan(self.made, self.acting, by="me", facts_now=lambda: self.made.facts)
+        run_plan(self.made, self.acting, by="me", read_facts=lambda: self.made.facts)
 
     def resume(self) -> None:
-        resume_recovery(self.made.recovery_id, self.acting, by="me", facts_now=lambda: self.made.facts)
+        resume_recovery(self.made.recovery_id, self.acting, by="me", read_facts=lambda: self.made.facts)
 
     def abort(self) -> None:
         abort_recovery(self.made.recovery_id, self.acting, by="me")
@@ -175,7 +175,9 @@ ADVICE = {
         {"commands.0": "--method reserve --roll-back", "ways.0.loss.revisions": 51},
     ),
     "without a store it is not left alone": Row(
-        "lose 0 1 2 serving=52", "held: no advice", {"reserve.reasons": f"...pv-0 pv-1 pv-2 {GIVEN_UP}=by-hand"}
+        "lose 0 1 2 serving=52",
+        "held: no advice",
+        {"reserve.reasons": f"...pv-0 pv-1 pv-2 {ABANDONED_ANNOTATION}=by-hand"},
     ),
     "its member without a volume must not vote": Row(
         f"{EMPTY_CLUSTER}; volume pv-2; name roll_back=True",

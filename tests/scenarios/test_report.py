@@ -6,26 +6,26 @@ from datetime import timedelta
 
 from etcd_dr.documents.monthly_report import MonthlyReportDocument
 from etcd_dr.domain.readiness.objectives import Objectives
-from etcd_dr.domain.readiness.report import Answer, Month, MonthlyReport, ReportOrigin, ReportTerms
-from etcd_dr.domain.readiness.report_rules import judge_month
+from etcd_dr.domain.readiness.report import Month, MonthlyReport, ReportOrigin, ReportSettings, ReportVerdict
+from etcd_dr.domain.readiness.report_rules import build_monthly_report
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.retention.policy import RetentionPolicy
-from etcd_dr.domain.snapshots.catalogue import ClusterMarker
-from etcd_dr.domain.snapshots.proof import ProofResult
+from etcd_dr.domain.snapshots.catalog import ClusterMarker
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.web.monthly_report import render_report
 from etcd_dr.workflows.readiness.report import read_month
-from fakes.catalogue import moment, snapshot
+from fakes.catalog import moment, snapshot
 from fakes.objectives import drilled
 from scenarios.documented_json import differences, examples
 from scenarios.kept_world import KeptWorld
 from scenarios.world import World
 
 HOUR = timedelta(hours=1)
-TERMS = ReportTerms(
+TERMS = ReportSettings(
     objectives=Objectives(rpo=2 * HOUR, rto=timedelta(minutes=15)), policy=RetentionPolicy(keep_daily=60)
 )
-ORIGIN = ReportOrigin(made_by="root@node-1", tool_version="0.1.0", store="s3://backups/v1/prod/", retention="")
+ORIGIN = ReportOrigin(created_by="root@node-1", tool_version="0.1.0", store="s3://backups/v1/prod/", retention="")
 PLAIN = snapshot("2026-10-14 23:00", plain=b"x")
 
 
@@ -44,11 +44,11 @@ def hourly(begin: str, end: str, *outages: tuple[str, str]) -> World:
 
 
 def report_of(world: World, month: Month) -> MonthlyReport:
-    return judge_month(read_month(world.archive, month), TERMS)
+    return build_monthly_report(read_month(world.archive, month), TERMS)
 
 
-def drilled_on(at: str, *, seconds: float, result: ProofResult = ProofResult.PASSED) -> Snapshot:
-    *proofs, drill = drilled(PLAIN, seconds=seconds).proofs
+def drilled_on(at: str, *, seconds: float, result: VerificationResult = VerificationResult.PASSED) -> Snapshot:
+    *proofs, drill = drilled(PLAIN, seconds=seconds).verifications
     return Snapshot.of(
         PLAIN.manifest, (*proofs, drill.replace(at=moment(at), result=result, detail="it does not start"))
     )
@@ -68,14 +68,14 @@ def test_gaps_are_known_from_end_to_end_and_counted_for_what_lies_in_the_month()
 
     report = report_of(world, month)
 
-    assert [(gap.begin, gap.end, gap.length / HOUR) for gap in report.gaps] == [
+    assert [(gap.start, gap.end, gap.length / HOUR) for gap in report.gaps] == [
         (moment("2026-09-30 20:00"), moment("2026-10-01 04:00"), 6),
         (moment("2026-10-25 00:00"), moment("2026-10-25 05:00"), 5),
         (moment("2026-10-31 22:00"), moment("2026-11-01 08:00"), 1),
     ]
-    assert (report.history.missed / HOUR, report.history.until - report.history.since) == (12, month.end - month.begin)
-    assert (report.answer, report.unknown, report.taken, report.proven, report.kept) == (
-        Answer.YES_BUT,
+    assert (report.history.missed / HOUR, report.history.until - report.history.since) == (12, month.end - month.start)
+    assert (report.verdict, report.unknown, report.taken, report.verified, report.retained) == (
+        ReportVerdict.YES_BUT,
         (),
         731,
         731,
@@ -102,13 +102,13 @@ def test_gaps_are_known_from_end_to_end_and_counted_for_what_lies_in_the_month()
 
 def test_each_drill_of_the_month_is_told_not_only_the_last_one_of_a_snapshot() -> None:
     world = hourly("2026-10-14 20:00", "2026-10-15 04:00")
-    world.plant(drilled_on("2026-10-15 08:00", seconds=1000, result=ProofResult.FAILED))
+    world.plant(drilled_on("2026-10-15 08:00", seconds=1000, result=VerificationResult.FAILED))
     world.plant(drilled_on("2026-10-15 09:00", seconds=200))
 
     report = report_of(world, Month(2026, 10))
 
-    assert [(drill.result.value, drill.is_late) for drill in report.drills] == [("failed", True), ("passed", False)]
-    assert report.answer is Answer.YES_BUT
+    assert [(drill.result.value, drill.exceeds_rto) for drill in report.drills] == [("failed", True), ("passed", False)]
+    assert report.verdict is ReportVerdict.YES_BUT
 
 
 def test_time_before_removals_left_a_record_is_no_gap() -> None:
@@ -122,7 +122,7 @@ def test_time_before_removals_left_a_record_is_no_gap() -> None:
 
     report = report_of(world, Month(2026, 9))
 
-    assert ([gap.length / HOUR for gap in report.unknown], report.answer) == ([21, 22, 22], Answer.YES_BUT)
+    assert ([gap.length / HOUR for gap in report.unknown], report.verdict) == ([21, 22, 22], ReportVerdict.YES_BUT)
     assert "no record of backups deleted" in " ".join(report.remarks)
 
 
@@ -130,7 +130,9 @@ def test_what_a_bucket_says_is_text_on_the_page_and_in_the_document() -> None:
     """Whoever may write to it writes no markup into what an auditor reads."""
     world, hostile = hourly("2026-10-14 20:00", "2026-10-15 00:00"), "<script>alert(1)</script>\x1b[2J\u202e"
     world.plant(
-        Snapshot.of(PLAIN.manifest.replace(source=PLAIN.manifest.source.replace(etcd_version=hostile)), PLAIN.proofs)
+        Snapshot.of(
+            PLAIN.manifest.replace(source=PLAIN.manifest.source.replace(etcd_version=hostile)), PLAIN.verifications
+        )
     )
 
     report = report_of(world, Month(2026, 10))

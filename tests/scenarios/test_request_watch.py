@@ -9,10 +9,10 @@ import pytest
 from prometheus_client import CollectorRegistry
 
 from etcd_dr.config.model import KubernetesSection
-from etcd_dr.domain.operator.requests import Request, RequestKind, RequestOrder
+from etcd_dr.domain.operator.requests import RequestKind, RequestResource, RequestSpec
 from etcd_dr.errors import ApiUnreachable
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
-from etcd_dr.operator.requests import RequestParts, RequestWatch
+from etcd_dr.operator.requests import RequestDependencies, RequestWatch
 from etcd_dr.operator.status import StatusBoard
 from fakes.leadership import FakeLeadership
 from fakes.request_api import FakeRequestApi
@@ -28,7 +28,7 @@ class ListeningWorld(World):
     def __init__(self) -> None:
         super().__init__()
         self.api, self.registry, self.news = FakeRequestApi(self.clock), CollectorRegistry(), Event()
-        parts = RequestParts(
+        parts = RequestDependencies(
             section=KubernetesSection(),
             api=self.api,
             context=self.context,
@@ -40,12 +40,12 @@ class ListeningWorld(World):
         )
         self.watch = RequestWatch(RequestKind.SNAPSHOT, parts, on_change=self.news.set)
 
-    def ask(self, name: str) -> Request:
-        return self.api.create(RequestOrder(RequestKind.SNAPSHOT, "prod", name))
+    def ask(self, name: str) -> RequestResource:
+        return self.api.create(RequestSpec(RequestKind.SNAPSHOT, "prod", name))
 
     def wait_for(self, *names: str) -> None:
         """Return when the watch has told of news, and knows these requests."""
-        until(lambda: self.news.is_set() and {each.name for each in self.watch.known()} == set(names))
+        until(lambda: self.news.is_set() and {each.name for each in self.watch.resources()} == set(names))
         self.news.clear()
 
     @property
@@ -69,7 +69,7 @@ def test_what_comes_and_goes_is_heard_and_a_history_that_is_gone_is_listed_again
     world.wait_for("early", "late")
     world.api.delete(early)
     world.wait_for("late")
-    assert world.watch.lists == 1
+    assert world.watch.list_count == 1
     with world.api._mutex:
         world.ask("meanwhile")
         world.api.forget_history()

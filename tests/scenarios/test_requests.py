@@ -15,18 +15,18 @@ from typing import Any
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.config.model import KubernetesSection
 from etcd_dr.domain.operator.requests import (
-    Request,
     RequestKind,
-    RequestOrder,
     RequestPhase,
+    RequestResource,
+    RequestSpec,
     RequestStatus,
-    running,
+    running_status,
 )
-from etcd_dr.domain.snapshots.proof import ProofOrigin
+from etcd_dr.domain.snapshots.verification import VerificationOrigin
 from etcd_dr.errors import ApiDenied, ApiUnreachable
 from etcd_dr.operator.leadership import SoleLeadership
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
-from etcd_dr.operator.requests import RequestController, RequestParts
+from etcd_dr.operator.requests import RequestController, RequestDependencies
 from etcd_dr.ports.context import Cancellation
 from fakes.request_api import FakeRequestApi
 from fakes.toolset import GivenToolset
@@ -69,7 +69,7 @@ class RequestWorld(DrillingWorld):
         self.restart()
         self._processes += 1
         self.requests = RequestController(
-            RequestParts(
+            RequestDependencies(
                 section=KubernetesSection(records=self.records, ttl=TTL).model_copy(update={"resync": timedelta(0)}),
                 api=self.api,
                 context=self.context,
@@ -80,15 +80,15 @@ class RequestWorld(DrillingWorld):
                 metrics=Counters(self.metrics.registry, REQUEST_COUNTERS),
             )
         )
-        self._pool = self.requests._runs._pool = _Pool()
+        self._pool = self.requests._runner._pool = _Pool()
 
     def ask(self, name: str = "now", *, cluster: str = "prod", **options: Any) -> None:
         """Create a request, as a user does: `rehearsal` is a drill, any other a snapshot."""
         kind = RequestKind.DRILL if name == "rehearsal" else RequestKind.SNAPSHOT
-        self.asked = self.api.create(RequestOrder(kind, cluster, name, **options))
+        self.asked = self.api.create(RequestSpec(kind, cluster, name, **options))
 
     def claim(self, holder: str) -> None:
-        self.api.update_status(self.request, running(claimed_by=holder, at=self.clock.now()))
+        self.api.update_status(self.request, running_status(claimed_by=holder, at=self.clock.now()))
 
     def touch(self, **changes: Any) -> None:
         self.api.replace_as_it_is(replace(self.request, **changes))
@@ -107,7 +107,7 @@ class RequestWorld(DrillingWorld):
     def work(self, looks: int = 1) -> None:
         """Decide on what was heard, and wait for what was begun."""
         for _ in range(looks):
-            self.requests.look()
+            self.requests.reconcile()
         wait(tuple(self._pool.works))
 
     def go_on(self, rounds: int = 2) -> None:
@@ -121,7 +121,7 @@ class RequestWorld(DrillingWorld):
         return super().tools(stop)
 
     @property
-    def request(self) -> Request:
+    def request(self) -> RequestResource:
         """The last one that was asked for, as it is now."""
         return self.api.now(self.asked)
 
@@ -163,7 +163,7 @@ REQUESTS = {
 
 @rows("orders, phase, code, snapshots", REQUESTS)
 def test_request_is_carried_out_once(world: RequestWorld, orders: str, phase: str, code: str, snapshots: int) -> None:
-    request, stored = bend(world, f"ask; {orders}").request, world.catalogue.snapshots
+    request, stored = bend(world, f"ask; {orders}").request, world.catalog.snapshots
 
     assert (request.phase.value, request.failure.code if request.failure else "", len(stored)) == (
         phase,
@@ -171,7 +171,7 @@ def test_request_is_carried_out_once(world: RequestWorld, orders: str, phase: st
         snapshots,
     )
     assert not code or request.failure.next_step
-    assert phase != "Completed" or request.answer.snapshot_id == str(stored[-1].id)
+    assert phase != "Completed" or request.result.snapshot_id == str(stored[-1].id)
     assert phase != "Running" or request.claimed_by == "process-0"
     assert code != "etcd.no_usable_member" or world.metric("snapshot_total result=failure") == 1
 
@@ -182,9 +182,9 @@ def test_request_is_claimed_taken_proven_pinned_answered_and_counted(world: Requ
 
     status = bend(world, "ask note='upgrade to 1.34' wants_pin=True; go_on").status
 
-    [snapshot] = world.catalogue.snapshots
+    [snapshot] = world.catalog.snapshots
     assert (status.phase, status.claimed_by) == (RequestPhase.COMPLETED, "process-1")
-    assert (status.answer.revision, status.answer.proven) == (world.database.revision, "consistent")
+    assert (status.result.revision, status.result.proven) == (world.database.revision, "consistent")
     holds = {each.name: each.holds for each in status.conditions}
     assert holds == {"Accepted": True, "Stored": True, "Proven": True, "Failed": False}
     assert snapshot.manifest.labels["note"] == snapshot.pin.reason == "upgrade to 1.34"
@@ -195,7 +195,7 @@ def test_request_is_claimed_taken_proven_pinned_answered_and_counted(world: Requ
 
 def test_snapshot_whose_pin_is_refused_is_named(world: RequestWorld) -> None:
     """It is in the store: nobody has to take another one."""
-    [snapshot] = bend(world, "fill_store pin.json; ask wants_pin=True; go_on").catalogue.snapshots
+    [snapshot] = bend(world, "fill_store pin.json; ask wants_pin=True; go_on").catalog.snapshots
 
     assert f"etcd-dr snapshot pin {snapshot.id}" in world.status.failure.next_step
 
@@ -227,7 +227,7 @@ def test_answer_waits_for_an_api_that_is_gone(world: RequestWorld) -> None:
     world.go_on()
 
     assert (world.request.phase, world.metric("requests_unreported")) == (RequestPhase.COMPLETED, 0)
-    assert len(world.catalogue.snapshots) == 1
+    assert len(world.catalog.snapshots) == 1
 
 
 WAITS = {
@@ -242,7 +242,7 @@ def test_error_is_told_and_costs_no_request_its_answer(world: RequestWorld, orde
     """A request that is held by a thread which has ended would say `Running` until the next start."""
     bend(world, f"ask; hear; {orders}; work; go_on")
 
-    assert (world.request.phase, len(world.catalogue.snapshots)) == (RequestPhase.COMPLETED, 1)
+    assert (world.request.phase, len(world.catalog.snapshots)) == (RequestPhase.COMPLETED, 1)
     assert said in str(world.events.of("request.waits")[0].fields[field])
 
 
@@ -252,7 +252,7 @@ def test_finished_request_goes_after_its_time_and_its_snapshot_stays(world: Requ
 
     assert {"usual", "short"} & {*bend(world, "go_on; clock.advance 10; go_on").shown} == {"usual"}
     assert "usual" not in bend(world, f"clock.advance {TTL.total_seconds()}; go_on").shown
-    assert len(world.catalogue.snapshots) == 2
+    assert len(world.catalog.snapshots) == 2
 
 
 def test_answer_follows_what_is_learnt_later(world: RequestWorld) -> None:
@@ -261,13 +261,13 @@ def test_answer_follows_what_is_learnt_later(world: RequestWorld) -> None:
 
     after = bend(world, "ask rehearsal; go_on 3").api.now(before)
 
-    assert after.answer.proven == "restorable"
+    assert after.result.proven == "restorable"
     assert (after.phase, after.finished_at, after.claimed_by) == (before.phase, before.finished_at, before.claimed_by)
     assert {each.name for each in world.api.statuses["now"].conditions} == {"Accepted", "Stored", "Proven", "Failed"}
 
 
 def records_of(world: RequestWorld) -> list[str]:
-    return [f"prod-{str(each.id).lower()}" for each in world.catalogue.snapshots]
+    return [f"prod-{str(each.id).lower()}" for each in world.catalog.snapshots]
 
 
 def test_newest_snapshots_are_shown_up_to_a_limit_and_none_twice(world: RequestWorld) -> None:
@@ -285,24 +285,26 @@ def test_records_are_a_cache_of_the_store(world: RequestWorld) -> None:
         world.api.delete(record)
     assert bend(world, "go_on").shown == records_of(world) == sorted(each.name for each in shown)
 
-    for each in list(world.store.list(world.layout.folder(world.catalogue.snapshots[0].id))):
+    for each in list(world.store.list(world.layout.folder(world.catalog.snapshots[0].id))):
         world.store.delete(each.key)
     assert bend(world, "controller.refresh; go_on").shown == sorted(each.name for each in shown)[1:]
     assert bend(world, "records=0; new_process; controller.refresh; go_on").shown == []
 
 
 DRILLS = {
-    "the stored one is drilled the whole way": ("", [ProofOrigin.STORED_OBJECT], 1),
+    "the stored one is drilled the whole way": ("", [VerificationOrigin.STORED_OBJECT], 1),
     "one that the store does not record still answers": ("fill_store", [], 1),
-    "without a key a fresh snapshot is drilled": ("lose_identity; clock.advance 60", [ProofOrigin.SCRATCH], 2),
+    "without a key a fresh snapshot is drilled": ("lose_identity; clock.advance 60", [VerificationOrigin.SCRATCH], 2),
 }
 
 
 @rows("orders, drilled, snapshots", DRILLS)
-def test_drill_says_what_it_found(world: RequestWorld, orders: str, drilled: list[ProofOrigin], snapshots: int) -> None:
-    status, stored = bend(world, f"take; {orders}; ask rehearsal; go_on").status, world.catalogue.snapshots
+def test_drill_says_what_it_found(
+    world: RequestWorld, orders: str, drilled: list[VerificationOrigin], snapshots: int
+) -> None:
+    status, stored = bend(world, f"take; {orders}; ask rehearsal; go_on").status, world.catalog.snapshots
 
-    assert (status.phase, status.answer.result) == (RequestPhase.COMPLETED, "passed")
-    assert (world.drilled, len(stored), status.answer.snapshot_id) == (drilled, snapshots, str(stored[-1].id))
-    assert status.answer.rto_seconds is not None or drilled == [ProofOrigin.SCRATCH]
+    assert (status.phase, status.result.result) == (RequestPhase.COMPLETED, "passed")
+    assert (world.drilled, len(stored), status.result.snapshot_id) == (drilled, snapshots, str(stored[-1].id))
+    assert status.result.rto_seconds is not None or drilled == [VerificationOrigin.SCRATCH]
     assert any("could not be saved in the store" in each.message for each in status.conditions) is not bool(drilled)

@@ -14,7 +14,7 @@ import pytest
 from etcd_dr.domain.layout import ClusterLayout, SnapshotId
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (
     Cancelled,
     ObjectLocked,
@@ -27,13 +27,13 @@ from etcd_dr.errors import (
 from etcd_dr.workflows.snapshots.removal import (
     SnapshotDeletion,
     delete_snapshot,
-    list_lines,
+    list_removal_records,
     pin_snapshot,
-    read_lines,
+    read_removal_records,
     unpin_snapshot,
 )
 from etcd_dr.workflows.snapshots.sweep import SweepOutcome, sweep_uploads
-from fakes.catalogue import moment, snapshot
+from fakes.catalog import moment, snapshot
 from fakes.object_store import FakeObjectStore
 from rows import bend, rows
 from scenarios.kept_world import NOON, KeptWorld
@@ -78,7 +78,7 @@ def test_what_the_policy_does_not_keep_goes_with_its_manifest_first_and_leaves_a
     outcome = world.prune(keep_daily=2)
 
     deleted = [key for operation, key in world.store.calls if operation == "delete"]
-    line, _ = read_lines(world.archive, list_lines(world.archive))
+    line, _ = read_removal_records(world.archive, list_removal_records(world.archive))
     assert deleted[:2] == [world.key(17, "manifest"), world.key(17, "data")]
     assert outcome.freed_bytes > 20
     assert world.events.names == ["retention.removed", "retention.removed", "retention.applied"]
@@ -87,7 +87,7 @@ def test_what_the_policy_does_not_keep_goes_with_its_manifest_first_and_leaves_a
     assert not world.prune(keep_daily=2).removed
     world.clock.advance(401 * 86_400)
     sweep_uploads(world.archive, grace=DAY)
-    assert list_lines(world.archive) == []
+    assert list_removal_records(world.archive) == []
 
 
 def test_dry_run_says_the_same_and_touches_nothing(world: FourDays) -> None:
@@ -99,7 +99,7 @@ def test_dry_run_says_the_same_and_touches_nothing(world: FourDays) -> None:
 
 
 DENIED, FULL_AND_HELD = {"error_code": "store.denied"}, "hold 17 data; hold 18 data; store.faults.capacity_bytes=0"
-UNTIL = {"locked_until": exact_time_document(NOON + 30 * DAY)}
+UNTIL = {"locked_until": format_rfc3339_exact(NOON + 30 * DAY)}
 # Orders for the store; the days that go, those that a lock keeps, and an event with some of its fields.
 OBSTACLES = {
     "none": ("", [17, 18], [], "retention.applied", {}),
@@ -125,22 +125,22 @@ def test_snapshot_goes_whole_or_stays_whole_and_listed(
     outcome = bend(world, orders).prune(keep_daily=2)
 
     assert days(each.id for each in outcome.removed) == gone
-    assert days(each.snapshot_id for each in outcome.refused if each.lock) == locked
-    assert fields != UNTIL or outcome.refused[0].lock.until == NOON + 30 * DAY
+    assert days(each.snapshot_id for each in outcome.locked if each.lock) == locked
+    assert fields != UNTIL or outcome.locked[0].lock.until == NOON + 30 * DAY
     assert isinstance(outcome.failure, StoreDenied if event == "retention.refused" else type(None))
     assert {day: world.keys_of(day) for day in world.planted} == whole
-    assert days(each.id for each in world.catalogue.snapshots if each.is_proven) == [day for day in whole if whole[day]]
-    assert days(line.snapshot_id for line in list_lines(world.archive)) == ([] if "put" in orders else gone)
+    assert days(each.id for each in world.catalog.snapshots if each.is_verified) == [day for day in whole if whole[day]]
+    assert days(line.snapshot_id for line in list_removal_records(world.archive)) == ([] if "put" in orders else gone)
     assert fields.items() <= world.events.of(event)[0].fields.items()
 
 
 def test_pin_counts_up_to_the_moment_of_deletion(world: FourDays) -> None:
-    catalogue = world.catalogue
+    catalog = world.catalog
     world.store.plant(world.key(17, "pin"), b"not even JSON")
 
-    outcome = world.prune(catalogue, keep_daily=3)
+    outcome = world.prune(catalog, keep_daily=3)
 
-    assert (outcome.removed, days(each.snapshot_id for each in outcome.spared)) == ((), [17])
+    assert (outcome.removed, days(each.snapshot_id for each in outcome.skipped)) == ((), [17])
     assert len(world.ids) == 4
 
 
@@ -182,11 +182,11 @@ def test_nothing_is_pruned_when_the_newest_proven_snapshot_is_not_there(
 
 
 def test_stop_takes_effect_between_two_snapshots(world: FourDays) -> None:
-    catalogue = world.catalogue
+    catalog = world.catalog
     world.cancellation.cancel("SIGTERM")
 
     with pytest.raises(Cancelled):
-        world.prune(catalogue, keep_daily=1)
+        world.prune(catalog, keep_daily=1)
 
     assert len(world.ids) == 4
 
@@ -212,7 +212,7 @@ def pin(world: KeptWorld, target: Snapshot, reason: str = "before the upgrade") 
 
 
 def delete(world: FourDays, day: int, *, force: bool = False) -> SnapshotDeletion:
-    return delete_snapshot(world.archive, world.planted[day], world.catalogue, force=force)
+    return delete_snapshot(world.archive, world.planted[day], world.catalog, force=force)
 
 
 def test_newest_pin_keeps_a_snapshot_until_it_is_taken_away(world: FourDays) -> None:
@@ -220,7 +220,7 @@ def test_newest_pin_keeps_a_snapshot_until_it_is_taken_away(world: FourDays) -> 
         pin(world, world.planted[18], reason)
 
     world.prune(keep_daily=1)
-    pinned, _ = world.catalogue.snapshots
+    pinned, _ = world.catalog.snapshots
     was_pinned = [unpin_snapshot(world.archive, pinned.id) for _ in range(2)]
     world.prune(keep_daily=1)
 
@@ -302,7 +302,7 @@ def empty() -> KeptWorld:
 
 def test_old_folder_without_manifest_is_removed_unless_it_is_a_dry_run(empty: KeptWorld) -> None:
     died = leave(empty)
-    empty.store.plant(f"{empty.layout.proofs(died)}stored-x.json", b"x", modified_at=OLD)
+    empty.store.plant(f"{empty.layout.verifications(died)}stored-x.json", b"x", modified_at=OLD)
 
     for dry_run, left, events in ((True, 2, []), (False, 0, ["upload.swept"])):
         assert [gone.name for gone in sweep(empty, dry_run=dry_run).removed] == [str(died)]
@@ -317,7 +317,7 @@ def test_old_unfinished_upload_is_aborted_and_young_ones_are_left_alone(empty: K
 
     outcome = sweep(empty)
 
-    assert (len(outcome.removed), len(outcome.kept)) == (1, 2)
+    assert (len(outcome.removed), len(outcome.retained)) == (1, 2)
     assert empty.store.keys == [each.key for each in empty.store.unfinished_uploads("")] == [busy]
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.scratch import MemoryScratch
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import (
     Cancelled,
     EtcdDrError,
@@ -78,7 +78,7 @@ def test_stream_fault_never_becomes_a_snapshot_and_the_next_member_serves(
     assert outcome.source.observed.label == "m3"
     assert [(f.member, f.code) for f in outcome.failed_attempts] == [("m2", cause.code)]
     assert world.events.of("snapshot.attempt_failed")[-1].fields["member"] == "m2"
-    assert (len(world.catalogue.snapshots), world.catalogue.uncommitted) == (1, ())
+    assert (len(world.catalog.snapshots), world.catalog.uncommitted) == (1, ())
 
 
 def test_named_member_that_fails_is_not_replaced(world: SnapshotWorld) -> None:
@@ -132,7 +132,7 @@ def test_damaged_database_is_taken_from_another_member(world: SnapshotWorld) -> 
 
     assert outcome.source.observed.label == "m3"
     assert [f.code for f in outcome.failed_attempts] == [SnapshotDamaged.code]
-    assert world.catalogue.uncommitted == ()
+    assert world.catalog.uncommitted == ()
 
 
 def test_two_damaged_members_end_the_run(world: SnapshotWorld) -> None:
@@ -154,13 +154,13 @@ def test_diverged_replica_is_stored_and_recorded_as_failed(world: SnapshotWorld)
 
     outcome = world.take()
 
-    [failed] = outcome.failed_proofs
-    [snapshot] = world.catalogue.snapshots
-    assert failed.level is ProofLevel.CONSISTENT
+    [failed] = outcome.failed_verifications
+    [snapshot] = world.catalog.snapshots
+    assert failed.level is VerificationLevel.CONSISTENT
     assert failed.findings == ("hash.mismatch m3",)
     assert {w.member: w.live_hash == w.file_hash for w in failed.witnesses} == {"m2": True, "m3": False}
     assert snapshot.is_damaged
-    assert not snapshot.is_proven
+    assert not snapshot.is_verified
     assert world.events.of("snapshot.committed")[0].level == "error"
 
 
@@ -253,8 +253,8 @@ def test_store_that_cannot_be_read_leaves_the_question_open(world: SnapshotWorld
 
     outcome = world.take()
 
-    assert outcome.snapshot.newest_proofs[ProofLevel.STORED].result is ProofResult.INCONCLUSIVE
-    assert not outcome.snapshot.is_proven
+    assert outcome.snapshot.newest_verifications[VerificationLevel.STORED].result is VerificationResult.INCONCLUSIVE
+    assert not outcome.snapshot.is_verified
     assert not outcome.snapshot.is_damaged
 
 
@@ -265,7 +265,7 @@ def test_lost_answer_to_the_manifest_keeps_the_data(world: SnapshotWorld) -> Non
     with pytest.raises(StoreUnreachable):
         world.take()
 
-    assert (world.catalogue.snapshots, [left.object_count for left in world.catalogue.uncommitted]) == ((), [4])
+    assert (world.catalog.snapshots, [left.object_count for left in world.catalog.uncommitted]) == ((), [4])
 
 
 def test_leftovers_of_killed_processes_are_swept_first(world: SnapshotWorld) -> None:

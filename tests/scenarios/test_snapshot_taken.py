@@ -10,14 +10,19 @@ from typing import Any
 import pytest
 
 from etcd_dr import boltdb
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
-from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
+from etcd_dr.domain.snapshots.verification import (
+    Verification,
+    VerificationLevel,
+    VerificationOrigin,
+    VerificationResult,
+)
 from etcd_dr.errors import Busy, Cancelled
 from etcd_dr.workflows.health.observe_members import observe_members
-from etcd_dr.workflows.snapshots.database import LiveHash, PlainFile, prove_consistent
+from etcd_dr.workflows.snapshots.database import LiveHash, PlainFile, verify_consistent
 from etcd_dr.workflows.snapshots.take import SnapshotOutcome
 from fakes.codec import FakeEncoder
 from fakes.etcd import FakeEtcdMember, FakeSnapshotStream, snapshot_file
@@ -28,22 +33,22 @@ from rows import bend, rows
 from scenarios.snapshot_world import SnapshotWorld
 
 
-def consistent(outcome: SnapshotOutcome) -> Proof:
-    return outcome.snapshot.newest_proofs[ProofLevel.CONSISTENT]
+def consistent(outcome: SnapshotOutcome) -> Verification:
+    return outcome.snapshot.newest_verifications[VerificationLevel.CONSISTENT]
 
 
 def test_snapshot_is_committed_with_three_proofs_and_the_manifest_last(world: SnapshotWorld) -> None:
     """No connection, stream, upload or scratch file outlives the run, and one line tells how it went."""
     outcome = world.take()
 
-    [snapshot], [line] = world.catalogue.snapshots, world.events.of("snapshot.committed")
+    [snapshot], [line] = world.catalog.snapshots, world.events.of("snapshot.committed")
     folder = world.layout.folder(snapshot.id)
     writes = [key for operation, key in world.store.calls if operation in ("commit", "put") and key.startswith(folder)]
-    assert (snapshot.id, snapshot.is_proven, outcome.failed_proofs) == (outcome.snapshot.id, True, ())
-    assert {proof.level: (proof.result, proof.made_from) for proof in snapshot.proofs} == {
-        ProofLevel.STORED: (ProofResult.PASSED, ProofOrigin.STORED_OBJECT),
-        ProofLevel.INTACT: (ProofResult.PASSED, ProofOrigin.SCRATCH),
-        ProofLevel.CONSISTENT: (ProofResult.PASSED, ProofOrigin.SCRATCH),
+    assert (snapshot.id, snapshot.is_verified, outcome.failed_verifications) == (outcome.snapshot.id, True, ())
+    assert {proof.level: (proof.result, proof.made_from) for proof in snapshot.verifications} == {
+        VerificationLevel.STORED: (VerificationResult.PASSED, VerificationOrigin.STORED_OBJECT),
+        VerificationLevel.INTACT: (VerificationResult.PASSED, VerificationOrigin.SCRATCH),
+        VerificationLevel.CONSISTENT: (VerificationResult.PASSED, VerificationOrigin.SCRATCH),
     }
     assert (writes[0], writes[4:]) == (world.layout.data(snapshot.id), [world.layout.manifest(snapshot.id)])
     assert (line.level, line.fields["snapshot_id"]) == ("info", str(snapshot.id))
@@ -65,7 +70,7 @@ def test_manifest_holds_what_recovery_needs(world: SnapshotWorld) -> None:
     assert (manifest.stored_digest.hex, manifest.stored_size_bytes) == (hashlib.sha256(stored).hexdigest(), len(stored))
     assert [stage.name for stage in manifest.stages] == ["zstd", "age"]
     assert {m.name for m in manifest.topology} == {"m1", "m2", "m3"}
-    assert manifest.source.cluster_id == id_text(world.cluster.cluster_id)
+    assert manifest.source.cluster_id == format_etcd_id(world.cluster.cluster_id)
     assert (manifest.labels, manifest.fencing, manifest.commit) == ({"site": "fra"}, 7, "conditional")
 
 
@@ -96,13 +101,13 @@ def test_who_serves_and_who_witnesses(
     outcome = bend(world, orders).take(**world.order)
 
     proof, calls = consistent(outcome), [(world.cluster.at(at).name, method) for at, method in world.cluster.calls]
-    assert (outcome.source.observed.label, outcome.snapshot.is_proven) == (source, True)
+    assert (outcome.source.observed.label, outcome.snapshot.is_verified) == (source, True)
     assert [name for name, method in calls if method == "snapshot"] == [source]
     assert outcome.choice.has_quorum == ("stop m1" not in orders) != any("no quorum" in w for w in outcome.warnings)
     if isinstance(witnesses, str):
-        assert (proof.result, witnesses in proof.detail) == (ProofResult.INCONCLUSIVE, True)
+        assert (proof.result, witnesses in proof.detail) == (VerificationResult.INCONCLUSIVE, True)
     else:
-        assert (proof.result, sorted(each.member for each in proof.witnesses)) == (ProofResult.PASSED, witnesses)
+        assert (proof.result, sorted(each.member for each in proof.witnesses)) == (VerificationResult.PASSED, witnesses)
         assert sorted(name for name, method in calls if method == "hash_kv") == witnesses
 
 
@@ -110,7 +115,7 @@ def test_member_at_work_is_passed_over(world: SnapshotWorld) -> None:
     """A member that this process works on already is left alone, and the next one serves."""
     member = world.cluster["m2"]
 
-    with world.guard.hold(world.cluster.cluster_id, member.id, work="a defragmentation", subject=member.endpoint):
+    with world.guard.hold(world.cluster.cluster_id, member.id, operation="a defragmentation", subject=member.endpoint):
         outcome = world.take()
 
     assert outcome.source.observed.label == "m3"
@@ -280,7 +285,7 @@ def test_members_are_left_alone_on_request(world: SnapshotWorld) -> None:
 
     outcome = world.take()
 
-    assert ProofLevel.CONSISTENT not in outcome.snapshot.newest_proofs
+    assert VerificationLevel.CONSISTENT not in outcome.snapshot.newest_verifications
     assert not any(method == "hash_kv" for _, method in world.cluster.calls)
 
 
@@ -288,14 +293,14 @@ def test_wish_to_stop_is_heard_while_the_file_is_hashed(world: SnapshotWorld, tm
     """Hashing a large file takes a while, and nobody waits for its end."""
     path = tmp_path / "plain.db"
     path.write_bytes(world.database.to_bytes())
-    file = PlainFile(path, Digest.of_sha256(bytes(32)), ProofOrigin.SCRATCH)
+    file = PlainFile(path, Digest.of_sha256(bytes(32)), VerificationOrigin.SCRATCH)
     status = boltdb.examine(path, with_hash_kv=True).status
     assert status is not None
     hashed = HashKv(1, status.current_revision - 10, status.compact_revision)
     world.cancellation.cancel("a person stopped it")
 
     with observe_members(world.connector, deadline=1.0) as live, pytest.raises(Cancelled):
-        prove_consistent(
+        verify_consistent(
             file,
             status,
             live,

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofOrigin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationOrigin
 from etcd_dr.errors import (
     Cancelled,
     DecryptionFailed,
@@ -40,7 +40,7 @@ def taken(world: SnapshotWorld) -> Snapshot:
 
 
 def results(outcome: VerifyOutcome) -> str:
-    return " ".join(f"{proof.level}:{proof.result}" for proof in outcome.proofs)
+    return " ".join(f"{proof.level}:{proof.result}" for proof in outcome.verifications)
 
 
 SOUND, COMPACTED = "stored:passed intact:passed", "cluster.write 999; cluster.compact 999"
@@ -55,16 +55,16 @@ def test_sound_snapshot_gets_new_proofs_from_the_stored_object_unless_it_is_a_dr
 
     outcome = world.verify(taken)
 
-    intact = world.catalogue.snapshots[0].newest_proofs[ProofLevel.INTACT]
-    assert (results(outcome), outcome.not_made, world.scratch.left_behind) == (SOUND, (), [])
-    assert (intact.made_from, intact.at > taken.taken_at) == (ProofOrigin.STORED_OBJECT, True)
+    intact = world.catalog.snapshots[0].newest_verifications[VerificationLevel.INTACT]
+    assert (results(outcome), outcome.skipped, world.scratch.left_behind) == (SOUND, (), [])
+    assert (intact.made_from, intact.at > taken.taken_at) == (VerificationOrigin.STORED_OBJECT, True)
 
 
 def test_stored_alone_needs_neither_identity_nor_scratch(world: SnapshotWorld, taken: Snapshot) -> None:
     world.hold_keys()
     expected_before = len(world.scratch.expected)
 
-    assert results(world.verify(taken, up_to=ProofLevel.STORED)) == "stored:passed"
+    assert results(world.verify(taken, up_to=VerificationLevel.STORED)) == "stored:passed"
     assert len(world.scratch.expected) == expected_before
 
 
@@ -81,9 +81,13 @@ def test_damage_fails_the_proof_and_marks_the_snapshot(
 ) -> None:
     outcome = bend(world, orders).verify(taken)
 
-    assert (results(outcome), outcome.proofs[0].findings, outcome.is_damaged) == ("stored:failed", (finding,), True)
-    assert [n.level for n in outcome.not_made] == [ProofLevel.INTACT]
-    assert (world.catalogue.snapshots[0].is_damaged, world.catalogue.snapshots[0].level) == (True, None)
+    assert (results(outcome), outcome.verifications[0].findings, outcome.is_damaged) == (
+        "stored:failed",
+        (finding,),
+        True,
+    )
+    assert [n.level for n in outcome.skipped] == [VerificationLevel.INTACT]
+    assert (world.catalog.snapshots[0].is_damaged, world.catalog.snapshots[0].level) == (True, None)
     assert world.events.of("snapshot.verified")[0].level == "error"
 
 
@@ -109,7 +113,9 @@ def test_number_of_the_manifest_that_the_database_contradicts_is_found(
     outcome = world.verify(changed(taken, database=taken.manifest.database.replace(**{field: 4711})))
 
     assert (results(outcome), outcome.is_damaged) == ("stored:passed intact:failed", True)
-    assert field == "size_bytes" or any(each.startswith(f"manifest.{field}") for each in outcome.proofs[-1].findings)
+    assert field == "size_bytes" or any(
+        each.startswith(f"manifest.{field}") for each in outcome.verifications[-1].findings
+    )
 
 
 # Orders; the proofs that are made where members are at hand; the code of the first one that is not, and words of why.
@@ -127,21 +133,23 @@ NO_DAMAGE = {
 def test_what_is_no_damage(
     world: SnapshotWorld, taken: Snapshot, orders: str, made: str, code: str | None, words: str
 ) -> None:
-    outcome = bend(world, orders).verify(taken, up_to=ProofLevel.CONSISTENT, live=True)
+    outcome = bend(world, orders).verify(taken, up_to=VerificationLevel.CONSISTENT, live=True)
 
-    assert (results(outcome), outcome.is_damaged, world.catalogue.snapshots[0].is_proven) == (made, False, True)
-    assert [n.level for n in outcome.not_made] == [ProofLevel.INTACT, ProofLevel.CONSISTENT][len(outcome.proofs) - 1 :]
-    assert [(n.code, words in n.reason) for n in outcome.not_made[:1]] == ([(code, True)] if code else [])
+    assert (results(outcome), outcome.is_damaged, world.catalog.snapshots[0].is_verified) == (made, False, True)
+    assert [n.level for n in outcome.skipped] == [VerificationLevel.INTACT, VerificationLevel.CONSISTENT][
+        len(outcome.verifications) - 1 :
+    ]
+    assert [(n.code, words in n.reason) for n in outcome.skipped[:1]] == ([(code, True)] if code else [])
 
 
 def test_unknown_stage_and_hostile_ids_in_a_manifest_damage_nothing(world: SnapshotWorld, taken: Snapshot) -> None:
     stages, source = taken.manifest.stages, taken.manifest.source.replace(cluster_id="not hex", member_id="z" * 100)
 
     newer = world.verify(changed(taken, stages=(*stages, stages[0].replace(name="brotli"))))
-    hostile = world.verify(changed(taken, source=source), up_to=ProofLevel.CONSISTENT, live=True)
+    hostile = world.verify(changed(taken, source=source), up_to=VerificationLevel.CONSISTENT, live=True)
 
-    assert (newer.is_damaged, newer.not_made[0].code) == (False, UnsupportedFormat.code)
-    assert [n.code for n in hostile.not_made] == ["etcd.foreign_cluster"]
+    assert (newer.is_damaged, newer.skipped[0].code) == (False, UnsupportedFormat.code)
+    assert [n.code for n in hostile.skipped] == ["etcd.foreign_cluster"]
 
 
 def test_store_that_cannot_be_read_leaves_the_question_open_and_unrecorded(
@@ -162,7 +170,7 @@ def test_store_that_cannot_be_written_does_not_cost_the_verdict(
 ) -> None:
     outcome = bend(world, f"fail_store put {error}").verify(taken)
 
-    assert (results(outcome), outcome.not_recorded) == (SOUND, "fake://: the store will not")
+    assert (results(outcome), outcome.store_error_message) == (SOUND, "fake://: the store will not")
 
 
 def test_stop_in_the_middle_leaves_no_scratch(world: SnapshotWorld, taken: Snapshot) -> None:
@@ -184,8 +192,8 @@ def test_what_an_older_snapshot_expects_is_found_by_a_verification(world: Snapsh
     assert older.expects is None
     assert first.expects is not None
     assert first.expects == second.expects == taken.expects
-    assert [proof.expects is not None for proof in second.proofs].count(True) == 2
-    assert world.catalogue.snapshots[0].expects == taken.expects
+    assert [proof.expects is not None for proof in second.verifications].count(True) == 2
+    assert world.catalog.snapshots[0].expects == taken.expects
 
 
 @pytest.fixture

@@ -62,7 +62,7 @@ def test_verifying_needs_the_documented_rights(tmp_path: Path) -> None:
     taken = world.take().snapshot
     world.store.calls.clear()
 
-    _ = world.catalogue
+    _ = world.catalog
     world.verify(taken, record=False)
 
     assert needed(world.store) == documented("Inspect or verify snapshots")

@@ -14,17 +14,17 @@ import pytest
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.retention.policy import ReasonCode, RetentionPolicy
+from etcd_dr.domain.retention.policy import RetentionPolicy, RetentionReasonCode
 from etcd_dr.errors import StoreDenied, StoreError, UsageError
 from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.ports.signatures import NO_SIGNATURES
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import list_changes, read_change_log
-from etcd_dr.workflows.changes.record import find_recorded_end
-from etcd_dr.workflows.changes.store import Recorded, store_segment
+from etcd_dr.workflows.changes.record import find_resume_point
+from etcd_dr.workflows.changes.store import RecordedBatch, store_segment
 from etcd_dr.workflows.snapshots.removal import check_deletable
 from etcd_dr.workflows.snapshots.retention import RetentionOutcome, apply_retention
-from fakes.catalogue import moment, snapshot
+from fakes.catalog import moment, snapshot
 from fakes.change_log import compared
 from fakes.codec import FakeEncoder
 from fakes.context import fake_context
@@ -49,7 +49,7 @@ class LoggedWorld(World):
         super().__init__(directory, now=NOON)
         self.store = FakeObjectStore(now=self.clock.now, object_lock=True)
         self.taken = [self.plant(snapshot(NOON - number * 6 * HOUR)) for number in range(4 * days, -1, -1)]
-        self.known = self.catalogue  # of before anybody was trusted by name: these snapshots are not signed
+        self.known = self.catalog  # of before anybody was trusted by name: these snapshots are not signed
         if directory is not None:
             self.owner, self.stranger = Person(directory, "owner"), Person(directory, "stranger")
             self.store.signatures = self.owner.signatures(trusting=[self.owner])
@@ -57,7 +57,7 @@ class LoggedWorld(World):
 
     def record(self, since: datetime, until: datetime, first: int = 0, last: int = 0, after: Any = None) -> Segment:
         revisions = first or int(since.timestamp()) + 1, last or int(until.timestamp())
-        recorded, stretch = Recorded(*revisions, since, until, 0, b"", "9e2fa4cf38d7116f"), self.taken[0].id
+        recorded, stretch = RecordedBatch(*revisions, since, until, 0, b"", "9e2fa4cf38d7116f"), self.taken[0].id
         segment, self.named = store_segment(self.archive, stretch, recorded, encoder=FakeEncoder(), previous=after)
         return segment
 
@@ -69,15 +69,15 @@ class LoggedWorld(World):
         return forged
 
     def key(self, segment: Segment) -> str:
-        return f"{self.layout.stretch(segment.stretch)}{segment.name}"
+        return f"{self.layout.recording(segment.recording_id)}{segment.name}"
 
     def copy(self, segment: Segment, **place: Any) -> None:
         self.store.plant(self.key(replace(segment, **place)), self.store.body(self.key(segment)))
 
     def prune(self, *, changes: ChangesSection = ON, dry_run: bool = False, **policy: int) -> RetentionOutcome:
-        catalogue = self.catalogue if self.store.signatures is NO_SIGNATURES else self.known
+        catalog = self.catalog if self.store.signatures is NO_SIGNATURES else self.known
         rules = RetentionPolicy(**policy)
-        return apply_retention(self.archive, catalogue, policy=rules, dry_run=dry_run, changes=changes)
+        return apply_retention(self.archive, catalog, policy=rules, dry_run=dry_run, changes=changes)
 
     @property
     def segments(self) -> list[Segment]:
@@ -96,8 +96,8 @@ def test_the_log_and_what_it_needs_stay_for_as_long_as_is_said() -> None:
     assert len(world.segments) == 24
     done = world.prune(keep_last=1)
 
-    assert [(NOON - each.taken_at) / HOUR for each in world.catalogue.snapshots] == [72, 66, 42, 18, 0]
-    assert ReasonCode.CHANGES in {reason.code for reason in done.plan.kept[0].reasons}
+    assert [(NOON - each.taken_at) / HOUR for each in world.catalog.snapshots] == [72, 66, 42, 18, 0]
+    assert RetentionReasonCode.CHANGES in {reason.code for reason in done.plan.kept[0].reasons}
     assert (world.segments[0].name.until, told.changes) == (NOON - 3 * DAY, done.changes)
     assert "changes.pruned" in world.events.names
 
@@ -108,7 +108,7 @@ def test_a_log_that_is_no_longer_recorded_keeps_no_snapshots() -> None:
 
     world.prune(changes=ChangesSection(keep=3 * DAY), keep_last=1)
 
-    assert [each.taken_at for each in world.catalogue.snapshots] == [NOON]
+    assert [each.taken_at for each in world.catalog.snapshots] == [NOON]
     assert world.segments[0].name.until > NOON - DAY
 
 
@@ -146,8 +146,8 @@ def test_what_shows_the_log_to_be_wrong_is_not_deleted_in_passing() -> None:
     world = LoggedWorld(days=1)
 
     with pytest.raises(UsageError, match="marks part of the change log as invalid"):
-        check_deletable(world.archive, compared(world.taken[3], world.taken[0], agrees=False), world.catalogue)
-    check_deletable(world.archive, world.taken[3], world.catalogue)
+        check_deletable(world.archive, compared(world.taken[3], world.taken[0], agrees=False), world.catalog)
+    check_deletable(world.archive, world.taken[3], world.catalog)
 
 
 @pytest.fixture
@@ -179,7 +179,7 @@ FORGED: dict[str, Callable[[LoggedWorld], object]] = {
         NOON - 900 * DAY, NOON - 899 * DAY, first=1, last=FAR
     ),
     "a time in which nothing was written": lambda w: w.forge(NOON, NOON + DAY, first=NEXT, last=NEXT - 1),
-    "ours in another stretch": lambda w: w.copy(w.ours[0], stretch=w.taken[4].id),
+    "ours in another stretch": lambda w: w.copy(w.ours[0], recording_id=w.taken[4].id),
     "ours from another cluster": from_another_cluster,
     "ours under a name that says more": lambda w: w.copy(w.ours[0], name=SegmentName(NEXT, FAR, NOON, NOON + DAY)),
     "each hides the ones before": lambda w: [w.forge(FIRST, NOON + number * HOUR) for number in range(1, 20)],
@@ -192,7 +192,7 @@ def test_what_no_trusted_signer_wrote_covers_nothing(signed: LoggedWorld, forge:
     forge(signed)
 
     assert signed.log == ChangeLog.of(signed.ours)
-    assert find_recorded_end(signed.archive, signed.log).until == NOON
+    assert find_resume_point(signed.archive, signed.log).until == NOON
     signed.prune(keep_last=100)
     assert set(signed.ours) <= set(signed.segments)
 

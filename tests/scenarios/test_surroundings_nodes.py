@@ -11,20 +11,20 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.companions import NodeFiles
+from etcd_dr.adapters.companions import NodeCompanionSource
 from etcd_dr.adapters.kubernetes.encryption import parse_encryption_config, read_keys
 from etcd_dr.config.target import Target
-from etcd_dr.domain.nodes.surroundings import Difference
+from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.candidate import LostFiles
-from etcd_dr.domain.recovery.new_cluster_options import Situation
-from etcd_dr.domain.recovery.planner import make_plan
+from etcd_dr.domain.recovery.candidate import MissingCompanions
+from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
+from etcd_dr.domain.recovery.planner import build_plan
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.workflows.companions import CompanionOrder, choose_files, read_companions
-from etcd_dr.workflows.nodes.compare import Surroundings, compare_surroundings
+from etcd_dr.workflows.companions import CompanionRequest, choose_replacement_files, read_companions
+from etcd_dr.workflows.nodes.compare import RestoreEnvironment, compare_environment
 from etcd_dr.workflows.recovery.plan import PlanAuthor
 from etcd_dr.workflows.snapshots.key_files import KeyFiles
-from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
+from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.codec import FakeDecoder
 from fakes.control_plane import FakeControlPlane
 from fakes.node_keys import NodeAuthority, NodeKey
@@ -109,36 +109,40 @@ class KubernetesNodes(World):
 
     def save(self, *paths: str) -> None:
         """Take a snapshot with these files of each node, or with all."""
-        order = CompanionOrder([NodeFiles(lambda: self.plane, paths=paths or (SA_KEY, SA_PUB, CA, ENC, MANIFEST))])
+        order = CompanionRequest(
+            [NodeCompanionSource(lambda: self.plane, paths=paths or (SA_KEY, SA_PUB, CA, ENC, MANIFEST))]
+        )
         ports = replace(self.ports, companions=order, key_files=KeyFiles(read_keys))
-        self.snapshot = take_snapshot(SnapshotOrder(reason="on-demand", taken_by="test"), ports=ports).snapshot
+        self.snapshot = take_snapshot(
+            TakeSnapshotRequest(reason="on-demand", taken_by="test"), dependencies=ports
+        ).snapshot
 
     def save_bare(self) -> None:
         self.snapshot = self.take().snapshot
 
     def save_as_an_older_release(self) -> None:
         self.save()
-        self.snapshot = Snapshot.of(self.snapshot.manifest.replace(expects=None), self.snapshot.proofs)
+        self.snapshot = Snapshot.of(self.snapshot.manifest.replace(expects=None), self.snapshot.verifications)
 
-    def compare(self) -> tuple[Difference, ...]:
+    def compare(self) -> tuple[EnvironmentDifference, ...]:
         """Return what plans, drills, readiness and kits say of the snapshot."""
-        surroundings = Surroundings(
+        surroundings = RestoreEnvironment(
             target=Target(),
             archive=self.archive,
             decoder=lambda: self.decoder,
             control_plane=self.plane,
-            restores=True,
-            put_back=self.put_back,
+            restores_database=True,
+            replaced_files=self.put_back,
             list_keys=parse_encryption_config,
         )
-        return compare_surroundings(self.snapshot, surroundings)
+        return compare_environment(self.snapshot, surroundings)
 
     def choose(self, *asked: str) -> Mapping[str, Mapping[str, str]]:
         """Return which companions would take the place of which files."""
         facts = self.snapshot.manifest.companions
         assert facts is not None
         files = read_companions(self.archive, self.snapshot.id, facts, decoder=self.decoder)
-        return choose_files(self.plane, files, asked, deadline=1.0)
+        return choose_replacement_files(self.plane, files, asked, deadline=1.0)
 
 
 FITTING = "service-account-issuer=https://kubernetes.default.svc service-cluster-ip-range=10.96.0.0/12,fd00::/108"
@@ -222,11 +226,11 @@ def test_node_that_was_built_anew_gets_the_others_key_before_its_api_server_star
     """The newest snapshot has its wrong one already; it would answer 401 to a third of all requests."""
     found = bend(world, "new_key cp1; save").choose(SA_KEY, SA_PUB)
     cluster = bend(AssessmentWorld(), "wipe cp1; cluster.leader=cp2")
-    survey, key = cluster.assess(), LostFiles(replaced=found, snapshot_id=str(world.snapshot.id))
-    origin = PlanAuthor("test", "0", cluster.context).stamp()
+    survey, key = cluster.assess(), MissingCompanions(replaced=found, snapshot_id=str(world.snapshot.id))
+    origin = PlanAuthor("test", "0", cluster.context).new_origin()
 
-    plan = make_plan(
-        Situation(survey.assessment, survey.catalogue), cluster.plan().chosen, origin=origin, lost_files=key
+    plan = build_plan(
+        RecoverySituation(survey.assessment, survey.catalog), cluster.plan().chosen, origin=origin, lost_files=key
     )
 
     assert found == {"cp1": {SA_KEY: f"cp2{SA_KEY}", SA_PUB: f"cp2{SA_PUB}"}}

@@ -11,21 +11,21 @@ from etcd_dr.domain.health.findings.evaluation import evaluate
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.members.quorum import QuorumVerdict
-from etcd_dr.domain.nodes.disk_space import shortages
+from etcd_dr.domain.nodes.disk_space import find_disk_shortages
 from etcd_dr.domain.nodes.talos import (
     ETCD_SPEC,
     RECOVERABLE_STATES,
     TIME_STATUS,
     VOLUME_STATUSES,
-    MountUse,
+    MountUsage,
     TalosReport,
     is_time_synced,
 )
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
 from etcd_dr.domain.thresholds import Thresholds
-from etcd_dr.workflows.nodes.examine import EtcdLook, examine_talos
+from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_talos
 from etcd_dr.workflows.recovery.plan import AssessPorts, assess_cluster
-from etcd_dr.workflows.recovery.talos_steps import SeenTalosNodes
+from etcd_dr.workflows.recovery.talos_steps import ReadOnlyTalosControlPlane
 from fakes.context import fake_context
 from fakes.health_report import health_report
 from fakes.talos import FakeFleet, FakePorts, observer_of
@@ -45,8 +45,8 @@ class Looks:
     def at(cls, fleet: FakeFleet) -> Looks:
         clock = SystemClock()
         observer = observer_of(fleet, clock=clock)
-        etcd = EtcdLook(observer.observe)
-        plane = SeenTalosNodes(fleet, call_deadline=60.0)
+        etcd = EtcdCheckOptions(observer.observe)
+        plane = ReadOnlyTalosControlPlane(fleet, call_deadline=60.0)
         ports = AssessPorts(fake_context(clock=clock), observer=observer, control_plane=plane)
         return cls(
             examine_talos(fleet, fleet.nodes(), probe=FakePorts(True), clock=clock, deadline=60.0, etcd=etcd),
@@ -74,7 +74,7 @@ class Looks:
 def damaged() -> FakeFleet:
     """The second node has no room, a full database, and a flag left from a rescue; the third one was wiped."""
     fleet = FakeFleet.healthy(3)
-    fleet[TWO].var = MountUse("/var", 50 << 30, 1 << 20)
+    fleet[TWO].var = MountUsage("/var", 50 << 30, 1 << 20)
     fleet[ONE].alarms = fleet[TWO].alarms = (Alarm(0xA1, "NOSPACE"),)
     spec = {"name": "talos-2", "advertisedAddresses": ["10.0.0.2"], "extraArgs": {"force-new-cluster": "true"}}
     fleet[TWO].publish(ETCD_SPEC, "etcd", spec)
@@ -102,14 +102,14 @@ def test_facts_of_one_damaged_cluster() -> None:
     facts: dict[str, tuple[object, ...]] = {
         "quorum is held": (
             looks.doctor.has_quorum,
-            looks.health.quorum.verdict.is_held,
+            looks.health.quorum.verdict.has_quorum,
             looks.assessment.quorum is QuorumStatus.HELD,
         ),
         "the third member is silent": (
             not looks.node(THREE).status.is_known,
             looks.findings.get("etcd.not_joined") == THREE,
             looks.of_health.get("member.unreachable") == "talos-3",
-            not three.verdict.answers,
+            not three.verdict.is_reachable,
         ),
         "its data directory is empty": (
             looks.node(THREE).has_data is False,
@@ -131,11 +131,11 @@ def test_facts_of_one_damaged_cluster() -> None:
         "the second one would throw the others out": (
             looks.findings.get("etcd.forces_new_cluster") == TWO,
             looks.of_health.get("member.forces_new_cluster") == "talos-2",
-            bool(two.why_not_started),
+            bool(two.start_obstacle),
         ),
         "it has no room": (
             looks.findings.get("node.disk") == TWO,
-            bool(shortages(two.talos, source_bytes=1 << 30, is_wiped=False)),
+            bool(find_disk_shortages(two.talos, source_bytes=1 << 30, is_wiped=False)),
         ),
         "its database is full": (
             looks.findings.get("alarm.nospace") == "talos-2",
@@ -155,7 +155,7 @@ def test_two_bootstraps_made_two_clusters() -> None:
     looks = Looks.at(fleet)
 
     assert "etcd.views_differ" in looks.findings
-    assert "there may be two clusters" in looks.assessment.two_clusters
+    assert "there may be two clusters" in looks.assessment.split_brain_problem
 
 
 def test_lost_quorum() -> None:
@@ -193,7 +193,7 @@ def test_configured_thresholds_count_for_the_doctor_too() -> None:
     status = fleet[TWO].status
     assert status is not None
     fleet[TWO].status = replace(status, raft_index=status.raft_index + 600)
-    etcd = EtcdLook(observer_of(fleet, clock=clock).observe, Thresholds(applied_lag_warning=500))
+    etcd = EtcdCheckOptions(observer_of(fleet, clock=clock).observe, Thresholds(applied_lag_warning=500))
 
     seen = examine_talos(fleet, fleet.nodes(), probe=FakePorts(True), clock=clock, deadline=60.0, etcd=etcd)
 

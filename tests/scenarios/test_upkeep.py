@@ -11,21 +11,21 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.defragmentation import Defragmentation, UpkeepRecord
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.defragmentation import Defragmentation, MaintenanceRecord
+from etcd_dr.domain.health.cluster_check import ClusterCheck
+from etcd_dr.domain.maintenance.plan import NodeLimits
 from etcd_dr.domain.members.observation import MemberMetrics
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.thresholds import Thresholds
-from etcd_dr.domain.upkeep.plan import NodeLimits
 from etcd_dr.errors import Cancelled, MemberTimeout, MemberUnreachable, StoreUnreachable
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Term
-from etcd_dr.workflows.defragmentation_record import read_upkeep, write_upkeep
+from etcd_dr.workflows.defragmentation_record import read_maintenance_record, write_maintenance_record
 from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.journal.lock import acquire_lock
+from etcd_dr.workflows.maintenance.defragment import Defragmenter, MaintenancePorts
 from etcd_dr.workflows.snapshots.slots import SlotArbiter
-from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
-from etcd_dr.workflows.upkeep.defragment import Defragmenter, UpkeepPorts
+from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.clock import UnhurriedClock
 from fakes.leadership import FakeLeadership
 from rows import rows
@@ -52,15 +52,15 @@ class UpkeepWorld(OperatorWorld):
         for member in self.cluster.members:
             member.database, member.db_in_use_bytes = bytes(10_000), 1_000
 
-    def upkeep_ports(self, context: Context, *_: object) -> UpkeepPorts:
+    def upkeep_ports(self, context: Context, *_: object) -> MaintenancePorts:
         observer = ClusterObserver(self.connector, self.probe, clock=UnhurriedClock(self.clock))
-        return UpkeepPorts(
+        return MaintenancePorts(
             context=context,
             pause=self._pause,
             archive=self.archive,
-            look=lambda: ClusterRound(observer.observe(looks_at_peers=False), thresholds=LIMITS),
+            check_cluster=lambda: ClusterCheck(observer.observe(probe_peers=False), thresholds=LIMITS),
             connector=self.connector,
-            administer=partial(_Admin, self),
+            open_admin=partial(_Admin, self),
             node_limits=lambda *_: NodeLimits(self.free_bytes, self.liveness_seconds),
         )
 
@@ -93,7 +93,9 @@ class UpkeepWorld(OperatorWorld):
 
     def claim(self) -> None:
         term = Term("prod", self.cancellation, self.cancellation, holder="other")
-        SlotArbiter(self.archive, now=self.clock.monotonic).enter(self.clock.now(), term, life=timedelta(minutes=15))
+        SlotArbiter(self.archive, now=self.clock.monotonic).acquire(
+            self.clock.now(), term, lifetime=timedelta(minutes=15)
+        )
 
     def upload(self) -> None:
         self.store.plant_unfinished(f"{self.layout.snapshots}x/data", begun_at=self.clock.now())
@@ -115,7 +117,7 @@ class _Admin:
 def begin_elsewhere(world: World, seconds: float = 150) -> None:
     now = world.clock.now()
     begun = Defragmentation(member="m2", member_id="2", by="bob", begun_at=now, seconds=seconds, before_bytes=1)
-    write_upkeep(world.archive, UpkeepRecord(under_way=begun))
+    write_maintenance_record(world.archive, MaintenanceRecord(under_way=begun))
 
 
 Bend = Callable[[UpkeepWorld], object]
@@ -153,7 +155,7 @@ def test_last_look_sees_what_began_after_the_plan(world: UpkeepWorld, bend: Bend
     world.in_pause = lambda: (bend(world), setattr(world, "in_pause", lambda: None))
 
     assert (world.work.defragment_next().reason, world.order) == (reason, [])
-    assert read_upkeep(world.archive).under_way is None
+    assert read_maintenance_record(world.archive).under_way is None
 
 
 def test_what_dead_processes_left_runs_out(world: UpkeepWorld) -> None:
@@ -173,7 +175,7 @@ def test_stop_and_a_silent_store_touch_no_member(world: UpkeepWorld) -> None:
     with pytest.raises(Cancelled):
         world.work.defragment_next()
 
-    assert (world.order, read_upkeep(world.archive).under_way) == ([], None)
+    assert (world.order, read_maintenance_record(world.archive).under_way) == ([], None)
 
 
 def test_leader_comes_last_also_when_it_changes(world: UpkeepWorld) -> None:
@@ -232,7 +234,7 @@ def test_request_that_was_not_sent_is_not_recorded_as_a_failure(world: UpkeepWor
     world.during = reach_another_member
 
     assert world.work.defragment_next().reason == "endpoint"
-    assert read_upkeep(world.archive) == UpkeepRecord()
+    assert read_maintenance_record(world.archive) == MaintenanceRecord()
 
 
 def test_replica_that_does_not_lead_does_nothing(world: UpkeepWorld) -> None:
@@ -243,13 +245,13 @@ def test_replica_that_does_not_lead_does_nothing(world: UpkeepWorld) -> None:
 
 
 def test_snapshots_and_counts_of_the_operator_are_never_beside_it(world: UpkeepWorld) -> None:
-    with world.scope.saving:
+    with world.scope.snapshot_lock:
         assert (world.operate(2), world.metric("defragmentation_put_off reason=snapshot")) == ([], 1)
     assert len(world.events.of("defragmentation.put_off")) == 1
 
     counting = []
-    world.during = lambda: (world.look_at_schedule(), counting.append(world.scope.counting.locked()))
-    assert (world.operate(), counting, world.catalogue.snapshots) == (["m2"], [True], ())
+    world.during = lambda: (world.look_at_schedule(), counting.append(world.scope.key_count_lock.locked()))
+    assert (world.operate(), counting, world.catalog.snapshots) == (["m2"], [True], ())
     assert (len(world.looks), world.metric("defragmentation_put_off reason=snapshot")) == (1, None)
 
 
@@ -273,7 +275,7 @@ def test_failure_spares_all_members_for_a_day(world: UpkeepWorld) -> None:
 
     world.during = time_out
     assert world.operate() == ["m2"]
-    assert read_upkeep(world.archive).running(world.clock.now()).member == "m2"
+    assert read_maintenance_record(world.archive).running(world.clock.now()).member == "m2"
     shown = {"job_failing task=upkeep": 1, "last_defragmentation_success member=m2": 0}
     assert scrape(world.scope, shown) == shown
 
@@ -290,12 +292,12 @@ def test_snapshot_of_another_process_waits(tmp_path: Path, ends_after: int | Non
         pauses.append(world.clock.advance(seconds))
         assert "snapshot" not in {call for _, call in world.cluster.calls}
         if len(pauses) == ends_after:
-            world.store.plant(world.layout.upkeep, b"damaged, which tells of none")
+            world.store.plant(world.layout.maintenance, b"damaged, which tells of none")
 
     begin_elsewhere(world, seconds=90)
-    taken = take_snapshot(SnapshotOrder("on-demand", "test"), ports=replace(world.ports, pause=pause))
+    taken = take_snapshot(TakeSnapshotRequest("on-demand", "test"), dependencies=replace(world.ports, pause=pause))
 
-    assert (taken.snapshot.is_proven, len(pauses)) == (True, waits)
+    assert (taken.snapshot.is_verified, len(pauses)) == (True, waits)
 
 
 @pytest.mark.slow

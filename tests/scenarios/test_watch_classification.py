@@ -225,7 +225,7 @@ def test_classification_of_an_earlier_release_is_replaced(world: WatchWorld) -> 
     world.restart()
     world.look(5)
 
-    assert [file.name for file in world.ledger.faulty] == ["before-upgrade.db"]
+    assert [file.name for file in world.ledger.failed_backups] == ["before-upgrade.db"]
     assert [file.name for file in world.ledger.skipped] == ["etcd-pki.tar.gz"]
 
 

@@ -17,27 +17,27 @@ from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
 from etcd_dr.config.cluster import ObjectivesSection, WatchSection
 from etcd_dr.config.stores import StoreSection
 from etcd_dr.config.target import Target
+from etcd_dr.domain.external_backups.evaluation import evaluate_external_files
+from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.readiness.report import Month
-from etcd_dr.domain.readiness.report_rules import judge_month
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.watched.files import WatchLedger
-from etcd_dr.domain.watched.judgement import judge_files
+from etcd_dr.domain.readiness.report_rules import build_monthly_report
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.errors import EtcdDrError, LocalStorageFull, StoreDenied, StoreError, StoreUnreachable
-from etcd_dr.operator.controller import ClusterController, first_state
+from etcd_dr.operator.controller import ClusterController, initial_cluster_state
 from etcd_dr.operator.leadership import SoleLeadership
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.status import StatusBoard
-from etcd_dr.wiring.members import NoMembers
-from etcd_dr.workflows.health.check_health import HealthWatch
+from etcd_dr.wiring.members import EmptyClusterObserver
+from etcd_dr.workflows.external_backups.store import ExternalBackupFiles, ExternalBackupStore
+from etcd_dr.workflows.health.check_health import HealthMonitor
 from etcd_dr.workflows.readiness.report import read_month
-from etcd_dr.workflows.readiness.terms import report_terms
+from etcd_dr.workflows.readiness.settings import report_settings
 from etcd_dr.workflows.snapshots.removal import delete_snapshot
-from etcd_dr.workflows.watched.store import WatchedFiles, WatchedStore
 from fakes.backup_files import snapshot_bytes, tarred, zipped
-from fakes.catalogue import moment
+from fakes.catalog import moment
 from fakes.object_store import FakeObjectStore
 from fakes.toolset import GivenToolset
 from rows import rows
@@ -83,19 +83,19 @@ class WatchWorld(World):
     def restart(self, **settings: object) -> None:
         """Forget everything that a new process would not know."""
         self.target = self.target.replace(**settings)
-        files = WatchedFiles(self.other, prefix="rke2", may_grow=True)
-        self.store = WatchedStore(self.own, files, self.layout)
-        self.board = StatusBoard([first_state(self.target, now=self.clock.now(), reading_interval=HOUR / 12)])
+        files = ExternalBackupFiles(self.other, prefix="rke2", may_grow=True)
+        self.store = ExternalBackupStore(self.own, files, self.layout)
+        self.board = StatusBoard([initial_cluster_state(self.target, now=self.clock.now(), reading_interval=HOUR / 12)])
         leadership = SoleLeadership(["edge"], self.cancellation)
         scope = ClusterScope(
             target=self.target,
             archive=self.archive,
-            watch=HealthWatch(cluster="edge", observer=NoMembers(self.clock), events=self.events),
+            watch=HealthMonitor(cluster="edge", observer=EmptyClusterObserver(self.clock), events=self.events),
             context=self.context,
             board=self.board,
             metrics=OperatorMetrics(self.board, leadership=leadership, clock=self.clock),
             leadership=leadership,
-            tools=lambda stop: replace(self.ports, context=self.context.stopped_by(stop)),
+            tools=lambda stop: replace(self.ports, context=self.context.with_cancellation(stop)),
         )
         self.controller = ClusterController(scope, files)
 
@@ -117,7 +117,7 @@ class WatchWorld(World):
     def look(self, minutes_later: float = 0) -> None:
         """Do what the operator does every five minutes."""
         self.clock.advance(minutes_later * 60)
-        self.controller.watch_files()
+        self.controller.scan_external_backups()
         self.controller.refresh()
         self.controller.check_health()
 
@@ -128,17 +128,17 @@ class WatchWorld(World):
         return {each.code: each.severity.value for each in found if each.severity is not Severity.INFO}
 
     @property
-    def catalogue(self) -> Catalogue:
-        return self.board.of("edge").catalogue
+    def catalog(self) -> Catalog:
+        return self.board.of("edge").catalog
 
     @property
-    def ledger(self) -> WatchLedger:
+    def ledger(self) -> ExternalBackupLedger:
         return self.board.of("edge").watched
 
     @property
     def names(self) -> list[str]:
         """The files behind the snapshots of the catalogue, oldest first."""
-        return [each.manifest.watched.name for each in self.catalogue.snapshots]
+        return [each.manifest.watched.name for each in self.catalog.snapshots]
 
 
 def test_growing_bucket_is_watched_for_hours(world: WatchWorld) -> None:
@@ -164,7 +164,7 @@ def test_growing_bucket_is_watched_for_hours(world: WatchWorld) -> None:
     assert world.names == [written[7 + 2], written[10], written[11]]
     assert list(world.other.reads.values()) == [1] * 9  # an empty file is known without reading it
     assert len([key for key in world.own.keys if key.startswith(world.layout.removed)]) == 6
-    assert world.controller.look_at_schedule() is None, "no snapshot is taken of a watched cluster"
+    assert world.controller.check_schedule() is None, "no snapshot is taken of a watched cluster"
 
 
 def test_restart_reads_nothing_twice(world: WatchWorld) -> None:
@@ -204,9 +204,9 @@ def test_file_is_proven_and_opened_where_it_lies(world: WatchWorld, name: str, b
     world.write(name, body, hours_ago=2)
     world.look()
 
-    [snapshot] = world.catalogue.snapshots
-    assert (snapshot.is_proven, world.names) == (True, [name])
-    assert [proof.passed for proof in world.verify(snapshot, record=False).proofs] == [True, True]
+    [snapshot] = world.catalog.snapshots
+    assert (snapshot.is_verified, world.names) == (True, [name])
+    assert [proof.passed for proof in world.verify(snapshot, record=False).verifications] == [True, True]
 
 
 def test_what_is_no_backup_is_passed_over_and_counted(world: WatchWorld) -> None:
@@ -219,7 +219,7 @@ def test_what_is_no_backup_is_passed_over_and_counted(world: WatchWorld) -> None
     world.look()
 
     assert sum(world.ledger.passed_over.values()) == 8
-    assert world.ledger.faulty == ()
+    assert world.ledger.failed_backups == ()
     assert "postgres.gz" in [file.name for file in world.ledger.skipped]
     assert f"rke2/{others[1]}" not in world.other.reads
     assert set(world.other.reads.values()) == {1}
@@ -234,7 +234,10 @@ def test_bad_file_that_is_named_as_good_ones_is_a_bad_backup(world: WatchWorld) 
     world.write("notes", b"", hours_ago=1)
     world.look()
 
-    assert [(file.name, file.fault) for file in world.ledger.faulty] == [("wed.db", "EMPTY"), ("tue.db", "DAMAGED")]
+    assert [(file.name, file.fault) for file in world.ledger.failed_backups] == [
+        ("wed.db", "EMPTY"),
+        ("tue.db", "DAMAGED"),
+    ]
     assert "watch.bad_files" in world.findings
 
 
@@ -260,8 +263,8 @@ def test_loss_of_the_newest_file_is_news_and_of_an_old_one_is_not(world: WatchWo
     world.remove("backup-1.db")
     world.look(5)
     assert "snapshot.damaged_newest" in world.findings
-    assert "no longer exists in s3://rke2-backups/rke2/" in world.catalogue.snapshots[-1].damage
-    assert world.catalogue.newest_proven is not None
+    assert "no longer exists in s3://rke2-backups/rke2/" in world.catalog.snapshots[-1].damage
+    assert world.catalog.newest_verified is not None
 
 
 def test_job_that_rests_on_weekends_is_not_late_on_sunday(world: WatchWorld) -> None:
@@ -323,7 +326,7 @@ def test_one_unreadable_file_ends_no_round(world: WatchWorld, refusal: EtcdDrErr
         world.backups.fail(operation, refusal)
 
     world.look()
-    finding = next(judge_files(world.ledger, good_at=NOON - 2 * HOUR))
+    finding = next(evaluate_external_files(world.ledger, last_good_at=NOON - 2 * HOUR))
     assert world.names == ["etcd-1.db"]
     assert (finding.severity, finding.next_step) == (Severity.WARNING, refusal.next_step)
     assert f"etcd-2.db: {refusal.message}" in finding.summary
@@ -350,11 +353,11 @@ def test_objectives_and_report_go_by_when_files_were_written(world: WatchWorld) 
 
     objectives = world.board.of("edge").objectives_report(world.clock.now())
     month = read_month(world.archive, Month(2026, 8))
-    report = judge_month(month, report_terms(world.target, month, is_described=True))
+    report = build_monthly_report(month, report_settings(world.target, month, is_configured=True))
 
     assert objectives.history.breaches == 1
     assert timedelta(hours=10) < objectives.history.missed < timedelta(hours=12)
-    assert (report.taken, report.proven, len(report.gaps)) == (18, 18, 1)
+    assert (report.taken, report.verified, len(report.gaps)) == (18, 18, 1)
     assert report.since == NOON - 48 * HOUR
     assert timedelta(hours=10) < report.gaps[0].length < timedelta(hours=12)
 
@@ -377,7 +380,7 @@ def test_record_goes_and_the_file_stays(world: WatchWorld) -> None:
         world.write(f"backup-{hour}.db", hours_ago=hour)
     world.look()
 
-    delete_snapshot(world.archive, world.catalogue.snapshots[0], world.catalogue, force=False)
+    delete_snapshot(world.archive, world.catalog.snapshots[0], world.catalog, force=False)
     world.look(5)
     assert ("rke2/backup-4.db" in world.backups.keys, world.names) == (True, ["backup-3.db", "backup-2.db"])
 

@@ -9,7 +9,7 @@ import pytest
 
 from etcd_dr.boltdb import examine
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.usage import MOST_ROWS, StoredUsage, Usage
+from etcd_dr.domain.usage import MAX_USAGE_ROWS, StoredUsage, Usage
 from fakes.bolt_file import BoltFile, Shape
 from fakes.codec import FakeEncoder
 from fakes.etcd_history import EtcdHistory
@@ -32,7 +32,7 @@ def counted(history: EtcdHistory, shape: Shape, *, with_hash_kv: bool = False) -
             figures[column + 1] += len(record.revision_key + record.stored)
         assert found == expected
         assert table.total.keys == status.live_key_count
-        assert len(table.rows) <= MOST_ROWS
+        assert len(table.rows) <= MAX_USAGE_ROWS
     if with_hash_kv:
         assert status.hash_kv.hash == history.hash_kv(history.revision, history.compact_revision)
     return status.usage
@@ -116,7 +116,7 @@ def test_manifest(tmp_path: Path, recipients: tuple[str, ...], names_in_clear: b
 
     outcome = world.take()
 
-    manifest = world.catalogue.newest.manifest
+    manifest = world.catalog.newest.manifest
     assert [row.prefix for row in manifest.usage.table.rows] == prefixes
     assert (b"acme" in canonical_json(manifest)) is manifest.usage.has_names
     assert outcome.usage.rows[0].namespace == "default"

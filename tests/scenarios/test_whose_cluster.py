@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.signatures import SignedRecord, Standing
-from etcd_dr.domain.snapshots.catalogue import ClusterMarker
+from etcd_dr.domain.signatures import SignatureStatus, SignedRecord
+from etcd_dr.domain.snapshots.catalog import ClusterMarker
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.errors import ForeignCluster, ManifestInvalid, StoreDenied
 from fakes.codec import FakeDecoder
@@ -131,7 +131,7 @@ def test_older_moment_goes_on_under_its_revisions(world: World) -> None:
 
     world.take()
 
-    assert len(world.catalogue.snapshots) == 3
+    assert len(world.catalog.snapshots) == 3
 
 
 @pytest.mark.parametrize("can_open", [True, False])
@@ -180,8 +180,11 @@ def test_first_snapshot_claims_the_prefix_and_the_first_one_with_a_key_signs_the
         world.take()
 
     signed = SignedRecord.of(world.store.body(world.layout.marker))
-    assert marker.etcd_cluster_ids == (id_text(world.cluster.cluster_id),)
-    assert world.store.signatures.judge(signed, place=world.layout.place(world.layout.marker)).signer == "owner"
+    assert marker.etcd_cluster_ids == (format_etcd_id(world.cluster.cluster_id),)
+    assert (
+        world.store.signatures.verify(signed, record_path=world.layout.signing_path(world.layout.marker)).signer
+        == "owner"
+    )
     assert [event.fields["change"] for event in world.events.of("prefix.claimed")] == ["created", "signed"]
 
 
@@ -213,7 +216,7 @@ def test_whoever_saves_without_a_key_where_signers_are_trusted_is_told(world: Wo
     unsigned = world.take()
 
     [warning] = unsigned.warnings
-    assert unsigned.snapshot.vouching.standing is Standing.UNSIGNED
+    assert unsigned.snapshot.signature.status is SignatureStatus.UNSIGNED
     assert warning.endswith(f"snapshot sign --cluster prod {unsigned.snapshot.id}")
 
 
@@ -224,7 +227,7 @@ def test_snapshot_is_not_lost_for_the_record_of_the_newest(world: World) -> None
 
     outcome = world.take()
 
-    assert world.catalogue.snapshots[0].id == outcome.snapshot.id
+    assert world.catalog.snapshots[0].id == outcome.snapshot.id
     assert world.events.of("snapshot.not_named")[0].fields["error_code"] == "store.denied"
 
 
@@ -248,7 +251,7 @@ def test_order_and_then_the_marker_decide_between_endpoints_of_two_clusters(worl
     named, later = world.take(cluster_id=world.cluster.cluster_id), world.take()
 
     assert named.source.observed.label == later.source.observed.label == "m3"
-    assert any("9999" in refused.reason for refused in later.choice.refused)
+    assert any("9999" in refused.reason for refused in later.choice.rejected)
 
 
 def test_a_damaged_marker_says_how_to_mend_it(world: World) -> None:
@@ -260,4 +263,4 @@ def test_a_damaged_marker_says_how_to_mend_it(world: World) -> None:
     world.store.delete(world.layout.marker)
 
     assert f"aws s3 rm {caught.value.subject}" in caught.value.next_step
-    assert world.take().snapshot.is_proven
+    assert world.take().snapshot.is_verified

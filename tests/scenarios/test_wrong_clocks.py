@@ -6,17 +6,23 @@ from datetime import timedelta
 
 import pytest
 
-from etcd_dr.domain.clock_skew import ago, believed, likely_wrong, table_age, time_since
+from etcd_dr.domain.clock_skew import (
+    correct_for_clock_skew,
+    diagnose_clock_skew,
+    format_table_age,
+    format_time_ago,
+    time_since,
+)
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.readiness.objectives import ObjectiveStatus, judge_rpo
-from etcd_dr.domain.retention.policy import ReasonCode, RetentionPolicy, decide_retention
-from etcd_dr.domain.snapshots.judgement import judge_age, judge_clock, judge_drills
-from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.readiness.objectives import ObjectiveStatus, evaluate_rpo
+from etcd_dr.domain.retention.policy import RetentionPolicy, RetentionReasonCode, decide_retention
+from etcd_dr.domain.snapshots.evaluation import evaluate_age, evaluate_clock, evaluate_drills
 from etcd_dr.domain.snapshots.schedule import CronSchedule, drill_is_due, next_run
 from etcd_dr.domain.snapshots.selection import Latest, select
+from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.domain.thresholds import Thresholds
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from fakes.catalogue import catalogue_of, moment, snapshot, with_proof
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from fakes.catalog import catalog_of, moment, snapshot, with_proof
 from scenarios.kept_world import NOON, KeptWorld
 
 HOUR = timedelta(hours=1)
@@ -34,11 +40,11 @@ def world() -> KeptWorld:
 
 def test_the_stores_time_counts_where_only_the_snapshots_is_still_to_come(world: KeptWorld) -> None:
     """So its age and the loss are true again, in every command."""
-    catalogue = world.catalogue_at(NOON + HOUR)
-    said = judge_clock(catalogue, now=NOON + HOUR)
+    catalog = world.catalog_at(NOON + HOUR)
+    said = evaluate_clock(catalog, now=NOON + HOUR)
 
-    assert catalogue.newest_proven.taken_at == NOON - timedelta(minutes=3)
-    assert judge_rpo(catalogue, 2 * HOUR, now=NOON + HOUR).age == HOUR + timedelta(minutes=3)
+    assert catalog.newest_verified.taken_at == NOON - timedelta(minutes=3)
+    assert evaluate_rpo(catalog, 2 * HOUR, now=NOON + HOUR).age == HOUR + timedelta(minutes=3)
     assert said.severity is Severity.INFO
     assert all(time in said.summary for time in ("2031-01-01", "2026-08-20 13:00"))
 
@@ -47,13 +53,13 @@ def test_newer_snapshots_are_the_latest_again(world: KeptWorld) -> None:
     """2031 is not waited for: neither by `latest-verified`, nor by the schedule, nor by a list of the newest."""
     newer = world.plant(snapshot(NOON + HOUR, revision=300))
     world.clock.advance(2 * HOUR.total_seconds())
-    catalogue = world.catalogue
+    catalog = world.catalog
     hourly = CronSchedule("0 * * * *", "UTC", "prod")
 
-    assert select(catalogue, Latest(verified=True)).snapshot.id == newer.id
-    [listed] = read_catalogue(world.archive, newest=1).snapshots
+    assert select(catalog, Latest(verified=True)).snapshot.id == newer.id
+    [listed] = read_catalog(world.archive, newest=1).snapshots
     assert listed.id == newer.id
-    last = catalogue.last_taken_at(now=NOON + 2 * HOUR)
+    last = catalog.last_taken_at(now=NOON + 2 * HOUR)
     assert next_run(hourly, newest_taken_at=last, now=NOON + 2 * HOUR).is_due(NOON + 2 * HOUR)
 
 
@@ -62,7 +68,7 @@ def test_schedule_does_not_stand_still_until_the_time_of_a_snapshot_comes() -> N
     world = KeptWorld()
     world.plant(snapshot(NOON + timedelta(minutes=4)))
 
-    last = world.catalogue.last_taken_at(now=NOON + timedelta(minutes=1))
+    last = world.catalog.last_taken_at(now=NOON + timedelta(minutes=1))
 
     now = NOON + timedelta(minutes=1)
     assert next_run(CronSchedule("* * * * *", "UTC", "prod"), newest_taken_at=last, now=now).is_due(now)
@@ -71,14 +77,14 @@ def test_schedule_does_not_stand_still_until_the_time_of_a_snapshot_comes() -> N
 def test_where_the_store_is_ahead_as_well_no_age_is_told(world: KeptWorld) -> None:
     """This machine's clock may be the wrong one: the finding is told, with both times, and no loss of 0 s."""
     earlier = NOON - 30 * HOUR
-    catalogue = world.catalogue_at(earlier)
-    standing = judge_rpo(catalogue, 2 * HOUR, now=earlier)
-    judged = judge_age(FUTURE, now=earlier, interval=HOUR, thresholds=Thresholds())
+    catalog = world.catalog_at(earlier)
+    standing = evaluate_rpo(catalog, 2 * HOUR, now=earlier)
+    judged = evaluate_age(FUTURE, now=earlier, interval=HOUR, thresholds=Thresholds())
 
     assert (standing.age, standing.projected, standing.status) == (None, None, ObjectiveStatus.UNKNOWN)
     assert "timedatectl" in standing.next_step
     assert (judged.age, judged.severity) == (None, Severity.WARNING)
-    assert catalogue.last_taken_at(now=earlier) is None
+    assert catalog.last_taken_at(now=earlier) is None
 
 
 def test_higher_revision_tells_which_is_newer_where_no_clock_does(world: KeptWorld) -> None:
@@ -87,23 +93,23 @@ def test_higher_revision_tells_which_is_newer_where_no_clock_does(world: KeptWor
     world.store.plant(key, world.store.body(key), modified_at=FUTURE)
     world.plant(snapshot(NOON + HOUR, revision=300))
 
-    assert [s.manifest.database.revision for s in world.catalogue_at(NOON + HOUR).snapshots] == [100, 200, 300]
+    assert [s.manifest.database.revision for s in world.catalog_at(NOON + HOUR).snapshots] == [100, 200, 300]
 
 
 def test_retention_keeps_it_and_lets_it_stand_for_nothing(world: KeptWorld) -> None:
-    plan = decide_retention(world.catalogue, RetentionPolicy(keep_last=1), now=NOON)
+    plan = decide_retention(world.catalog, RetentionPolicy(keep_last=1), now=NOON)
 
-    assert (plan.removed, {reason.code for reason in plan.decisions[-1].reasons}) == ((), {ReasonCode.FUTURE})
+    assert (plan.removed, {reason.code for reason in plan.decisions[-1].reasons}) == ((), {RetentionReasonCode.FUTURE})
 
 
 def test_drill_from_the_future_is_no_recent_one(world: KeptWorld) -> None:
-    drilled = with_proof(snapshot(NOON), ProofLevel.RESTORABLE, at=FUTURE)
+    drilled = with_proof(snapshot(NOON), VerificationLevel.RESTORABLE, at=FUTURE)
 
-    judged = judge_drills(catalogue_of(drilled), now=NOON, max_age=30 * 24 * HOUR)
+    judged = evaluate_drills(catalog_of(drilled), now=NOON, max_age=30 * 24 * HOUR)
 
-    assert (judged.age, judged.is_well) == (None, False)
+    assert (judged.age, judged.is_ok) == (None, False)
     assert "2031-01-01" in judged.summary
-    assert drill_is_due(world.catalogue, CronSchedule("0 3 * * *", "UTC", "prod"), now=NOON)
+    assert drill_is_due(world.catalog, CronSchedule("0 3 * * *", "UTC", "prod"), now=NOON)
 
 
 def test_clocks_may_differ_by_minutes() -> None:
@@ -111,13 +117,13 @@ def test_clocks_may_differ_by_minutes() -> None:
     ahead = NOON + timedelta(minutes=2)
 
     assert time_since(ahead, now=NOON) == timedelta(0)
-    assert (ago(ahead, now=NOON), table_age(ahead, now=NOON)) == ("0s ago", "0s")
-    assert table_age(FUTURE, now=NOON) == "unknown"
-    assert believed(ahead, stored_at=NOON, now=NOON) == ahead
-    assert "2031-01-01" in ago(FUTURE, now=NOON)
+    assert (format_time_ago(ahead, now=NOON), format_table_age(ahead, now=NOON)) == ("0s ago", "0s")
+    assert format_table_age(FUTURE, now=NOON) == "unknown"
+    assert correct_for_clock_skew(ahead, stored_at=NOON, now=NOON) == ahead
+    assert "2031-01-01" in format_time_ago(FUTURE, now=NOON)
 
 
 def test_whose_clock_is_likely_wrong_is_said() -> None:
     """One leap ahead was the writer's fault; where everything is to come, this machine's clock is behind."""
-    assert "this machine" not in likely_wrong(FUTURE, others=NOON - HOUR, now=NOON)
-    assert "this machine" in likely_wrong(FUTURE, others=FUTURE - HOUR, now=NOON)
+    assert "this machine" not in diagnose_clock_skew(FUTURE, oldest_other=NOON - HOUR, now=NOON)
+    assert "this machine" in diagnose_clock_skew(FUTURE, oldest_other=FUTURE - HOUR, now=NOON)

@@ -21,19 +21,19 @@ from pathlib import Path
 
 from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
-from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofName
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import Verification, VerificationLevel, VerificationName
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, MemberGuard, SnapshotHooks
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.snapshots.take import SnapshotOrder, SnapshotOutcome, take_snapshot
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome, verify_snapshot
 from etcd_dr.workflows.transfer import FetchedSnapshot, fetch_snapshot
 from fakes.change_feed import FakeChangeFeeds
@@ -119,8 +119,8 @@ class World:
         return Archive(self.store, self.layout, self.context)
 
     @property
-    def catalogue(self) -> Catalogue:
-        return read_catalogue(self.archive)
+    def catalog(self) -> Catalog:
+        return read_catalog(self.archive)
 
     @property
     def ports(self) -> GivenToolset:
@@ -142,38 +142,48 @@ class World:
         _give(self.cluster, database)
 
     def plant(self, planted: Snapshot, *, layout: ClusterLayout | None = None, data: bytes | None = None) -> Snapshot:
-        """Put a made-up snapshot (`fakes.catalogue.snapshot`) into the store, in the order of the pipeline."""
+        """Put a made-up snapshot (`fakes.catalog.snapshot`) into the store, in the order of the pipeline."""
         layout = layout or self.layout
         self.store.plant(layout.data(planted.id), b"x" * planted.manifest.stored_size_bytes if data is None else data)
-        for proof in planted.proofs:
+        for proof in planted.verifications:
             self.plant_proof(planted, proof, layout=layout)
         if planted.pin is not None:
             self.store.plant(layout.pin(planted.id), canonical_json(planted.pin))
         self.store.plant(layout.manifest(planted.id), canonical_json(planted.manifest))
         return planted
 
-    def plant_proof(self, snapshot: Snapshot, proof: Proof, *, layout: ClusterLayout | None = None) -> None:
-        name = ProofName(proof.level, proof.at, self.tokens.token())
-        self.store.plant(f"{(layout or self.layout).proofs(snapshot.id)}{name}", canonical_json(proof))
+    def plant_proof(self, snapshot: Snapshot, proof: Verification, *, layout: ClusterLayout | None = None) -> None:
+        name = VerificationName(proof.level, proof.at, self.tokens.token())
+        self.store.plant(f"{(layout or self.layout).verifications(snapshot.id)}{name}", canonical_json(proof))
 
     def take(
         self, *, labels: Mapping[str, str] | None = None, hooks: SnapshotHooks = NO_HOOKS, **order: object
     ) -> SnapshotOutcome:
         """Take a snapshot a minute later; `order` are fields of `SnapshotOrder`."""
         self.clock.advance(60)
-        asked = SnapshotOrder(reason="on-demand", taken_by="test", labels=labels or {}, fencing=7, **order)
-        return take_snapshot(asked, ports=self.ports, hooks=hooks)
+        asked = TakeSnapshotRequest(reason="on-demand", taken_by="test", labels=labels or {}, fencing=7, **order)
+        return take_snapshot(asked, dependencies=self.ports, hooks=hooks)
 
     def verify(
-        self, snapshot: Snapshot, *, up_to: ProofLevel = ProofLevel.INTACT, live: bool = False, record: bool = True
+        self,
+        snapshot: Snapshot,
+        *,
+        up_to: VerificationLevel = VerificationLevel.INTACT,
+        live: bool = False,
+        record: bool = True,
     ) -> VerifyOutcome:
         self.clock.advance(60)
         ports = replace(self.ports, etcd=self.connector if live else None)
-        return verify_snapshot(snapshot, up_to=up_to, ports=ports, record=record)
+        return verify_snapshot(snapshot, up_to=up_to, dependencies=ports, record=record)
 
     def fetch(self, snapshot: Snapshot, destination: Path, *, overwrite: bool = False) -> FetchedSnapshot:
         return fetch_snapshot(
-            self.archive, snapshot.manifest, destination, decoder=self.decoder, files=PartFiles(), overwrite=overwrite
+            self.archive,
+            snapshot.manifest,
+            destination,
+            decoder=self.decoder,
+            files=AtomicFileSink(),
+            overwrite=overwrite,
         )
 
     @property

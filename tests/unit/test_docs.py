@@ -19,32 +19,32 @@ from pydantic import ValidationError
 from etcd_dr.adapters.manual import Manual
 from etcd_dr.cli import program
 from etcd_dr.cli.process import Process
+from etcd_dr.command_parser import Group
 from etcd_dr.commands import ROOT as PROGRAM
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.model import Config
-from etcd_dr.domain.health.findings.evaluation import codes_of
-from etcd_dr.domain.validation_messages import mistakes
+from etcd_dr.domain.health.findings.evaluation import finding_codes
+from etcd_dr.domain.validation_messages import describe_validation_errors
 from etcd_dr.errors import UsageError
-from etcd_dr.grammar import Group
 from rows import rows
 from scenarios.command_line import Stream
 from scenarios.documented_json import examples
-from tools import alerts_page, answers_page, chart_checks, chart_schema, commands_page, errors_page
-from tools.answer_keys import MEANINGS
-from tools.answers_page import EVIDENCE
-from tools.chart_values_page import README, readme
+from tools import alerts_page, chart_checks, chart_schema, commands_page, errors_page, json_output_page
+from tools.chart_values_page import README, render_readme
 from tools.check_links import links
+from tools.json_key_descriptions import KEY_DESCRIPTIONS
+from tools.json_output_page import EVIDENCE
 
 ROOT = Path(__file__).parents[2]
 
 GENERATED = {
-    "commands": (commands_page.PAGE, commands_page.page),
-    "answers": (answers_page.PAGE, answers_page.page),
-    "exit statuses": (errors_page.PAGE, errors_page.page),
-    "alerts": (alerts_page.PAGE, alerts_page.page),
+    "commands": (commands_page.PAGE, commands_page.render_page),
+    "answers": (json_output_page.PAGE, json_output_page.render_page),
+    "exit statuses": (errors_page.PAGE, errors_page.render_page),
+    "alerts": (alerts_page.PAGE, alerts_page.render_page),
     "the chart's schema": (chart_schema.SCHEMA, chart_schema.schema_text),
     "the chart's checks": (chart_checks.CHECKS, chart_checks.checks_text),
-    "the chart's values": (README, lambda: readme(README.read_text(encoding="utf-8"))),
+    "the chart's values": (README, lambda: render_readme(README.read_text(encoding="utf-8"))),
 }
 
 
@@ -58,7 +58,9 @@ def test_list_of_alerts_is_that_of_the_rules() -> None:
     """Whoever comes with the name of an alert finds its page, and no page is an orphan."""
     runbooks = {page.name for page in (ROOT / "docs" / "runbooks").glob("*.md")} - {"README.md"}
 
-    assert alerts_page.page().count("| `EtcdDR") == alerts_page.RULES.read_text(encoding="utf-8").count("- alert: ")
+    assert alerts_page.render_page().count("| `EtcdDR") == alerts_page.RULES.read_text(encoding="utf-8").count(
+        "- alert: "
+    )
     assert runbooks == {Path(link).name for link in links(alerts_page.PAGE) if "runbooks" in link}
 
 
@@ -66,12 +68,12 @@ def test_every_meaning_is_of_a_key_that_is_promised() -> None:
     """A row about a key that no answer has would send its reader searching."""
     answers = examples(with_objects=True)
 
-    for name, meanings in MEANINGS.items():
+    for name, meanings in KEY_DESCRIPTIONS.items():
         assert [key for key in meanings if not has_key(answers[name], key.split("."))] == [], name
 
 
 def test_every_evidence_is_of_a_code_that_exists() -> None:
-    assert json.loads(EVIDENCE.read_text(encoding="utf-8")).keys() <= codes_of().keys()
+    assert json.loads(EVIDENCE.read_text(encoding="utf-8")).keys() <= finding_codes().keys()
 
 
 def has_key(answer: Any, path: list[str]) -> bool:
@@ -153,7 +155,7 @@ def _parsed(said: list[str]) -> str:
     words = ["1" if re.fullmatch(r"[A-Z][A-Z-]*|…", word) else word for word in said]
     if "--help" in words:
         return ""
-    call = program.Call(Process({}, Stream(), Stream(), Stream(), ()), words)
+    call = program.ProgramCall(Process({}, Stream(), Stream(), Stream(), ()), words)
     try:
         program.parse(call)
     except click.UsageError as error:
@@ -275,7 +277,7 @@ def unknown_keys(text: str) -> Iterator[str]:
             for model in fitting[:1]:
                 model.model_validate(said)
         except ValidationError as error:
-            yield from (place for place, told in mistakes(error) if told == "is not a known key")
+            yield from (place for place, told in describe_validation_errors(error) if told == "is not a known key")
         except (yaml.YAMLError, TypeError):
             continue
 

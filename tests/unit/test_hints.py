@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import io
 
-from etcd_dr.cli.error_reporting import FailureReport
-from etcd_dr.cli.output import Screen, facts, hint_block, hint_cell, rendered
+from etcd_dr.cli.error_reporting import ErrorReporter
+from etcd_dr.cli.output import Screen, hint_block, hint_cell, key_value_table, render_to_string
 from etcd_dr.errors import StoreDenied
 from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts, truncate_hint
 
@@ -14,7 +14,7 @@ HINT = hint("Grant the permission on this prefix, then check the store:", ShellC
 
 
 def render(part, columns=40):
-    return rendered(Screen(io.StringIO(), columns=columns), part).splitlines()
+    return render_to_string(Screen(io.StringIO(), columns=columns), part).splitlines()
 
 
 def test_commands_are_read_back_unchanged():
@@ -58,7 +58,7 @@ def test_sentences_are_wrapped_and_commands_are_not():
 
 
 def test_hint_in_a_table_keeps_each_command_on_its_own_line():
-    assert render(facts([("fix", hint_cell(HINT))])) == [
+    assert render(key_value_table([("fix", hint_cell(HINT))])) == [
         "fix  Grant the permission on this",
         "     prefix, then check the store:",
         f"       {COMMAND}",
@@ -85,7 +85,7 @@ def test_wrapped_list_item_keeps_its_indentation_and_its_code_on_one_line():
 def test_error_in_a_pipe_has_one_line_per_part():
     stream = io.StringIO()
 
-    FailureReport(stream).tell(StoreDenied("access denied", subject="s3://backups", next_step=HINT))
+    ErrorReporter(stream).report(StoreDenied("access denied", subject="s3://backups", next_step=HINT))
 
     assert stream.getvalue().splitlines() == [
         "error: s3://backups: access denied",

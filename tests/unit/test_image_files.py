@@ -93,7 +93,7 @@ def test_chart_says_its_version_values_and_resources() -> None:
         (each["metadata"]["name"], each["spec"]["names"]["kind"], each["spec"]["versions"][0]["name"])
         for each in brought
     }
-    assert [each.path for each in values() if len(each.meaning) < 5] == [], "each value says what it is for"
+    assert [each.path for each in values() if len(each.description) < 5] == [], "each value says what it is for"
 
 
 NAME = "registry.example:5000/team/etcd-dr:1.2.3"
@@ -155,5 +155,5 @@ def test_archive_launcher_searches_the_same_ca_bundles_as_the_etcd_client() -> N
 
     bundles = re.findall(r"/etc/[\w./-]+", launcher)
 
-    assert tuple(bundles) == connections._BUNDLES
+    assert tuple(bundles) == connections._CA_BUNDLE_PATHS
     assert "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem" in bundles

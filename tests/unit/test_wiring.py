@@ -26,7 +26,7 @@ from etcd_dr.wiring import layout_of, open_store
 from etcd_dr.wiring.members import connect_etcd, make_scratch
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder, make_encoder, snapshot_limits
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
+from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.etcd_section import authority_in, etcd_section
@@ -48,7 +48,7 @@ read_tls_material(EtcdSection(endpoints=('http://10.0.0.1:2379',)))
 LEAN = {
     DIRECTORY: "boto3 botocore urllib3 crc32c",
     PLAIN_MEMBER: "cryptography dns",
-    "import etcd_dr.cli.snapshots.save\n": "etcd_dr.domain.health.report etcd_dr.domain.nodes.report etcd_dr.domain.watched",
+    "import etcd_dr.cli.snapshots.save\n": "etcd_dr.domain.health.report etcd_dr.domain.nodes.report etcd_dr.domain.external_backups",
 }
 
 
@@ -71,7 +71,7 @@ def test_etcd_settings_arrive_at_both_of_its_adapters(tmp_path: Path) -> None:
     tls = authority_in(tmp_path).issue("client", serves=False)
     section = etcd_section(["https://h:2379"], tls, server_name="etcd")
 
-    material, shown = read_tls_material(section), HttpMemberProbe(section, clock=FakeClock()).own_certificates().value
+    material, shown = read_tls_material(section), HttpMemberProbe(section, clock=FakeClock()).local_certificates().value
 
     assert connect_etcd(section, fake_context()).endpoints == ("https://h:2379",)
     assert material.identity is not None
@@ -124,7 +124,7 @@ def test_schedule_and_retention_are_as_configured() -> None:
     counts |= {"min_restore_points": 2}
     zone = {"time_zone": "Europe/Berlin"}
 
-    schedule = ScheduleSection.model_validate({"cron": "@daily", "jitter": "5m", **zone}).of_cluster("prod")
+    schedule = ScheduleSection.model_validate({"cron": "@daily", "jitter": "5m", **zone}).for_cluster("prod")
     policy = RetentionSection.model_validate({"keep_within": "7d", **counts, **zone}).policy
 
     assert (schedule.fields, schedule.time_zone, schedule.name) == ("0 0 * * *", "Europe/Berlin", "prod")
@@ -140,7 +140,7 @@ def test_scratch_is_where_it_was_configured(tmp_path: Path) -> None:
     in_memory = make_scratch(Target(scratch=False, scratch_memory_bytes=1 << 20))
 
     assert isinstance(in_directory, DirectoryScratch)
-    assert in_directory.place == str(tmp_path)
+    assert in_directory.location == str(tmp_path)
     assert isinstance(in_memory, MemoryScratch)
 
 
@@ -149,13 +149,13 @@ def test_snapshot_is_not_begun_without_endpoints_or_recipients(tmp_path: Path) -
     shared = fake_context()
     store = open_store(StoreSection.model_validate({"name": "a", "directory": {"path": tmp_path}}), shared, None)
     archive = Archive(store, ClusterLayout("", "prod"), shared)
-    order = SnapshotOrder(reason="on-demand", taken_by="test")
+    order = TakeSnapshotRequest(reason="on-demand", taken_by="test")
     etcd = EtcdSection.model_validate({"endpoints": "http://h:1"})
 
     with pytest.raises(ConfigError, match="endpoints"):
-        take_snapshot(order, ports=ConfiguredToolset(Target(), shared, archive))
+        take_snapshot(order, dependencies=ConfiguredToolset(Target(), shared, archive))
     with pytest.raises(ConfigError, match="recipient"):
-        take_snapshot(order, ports=ConfiguredToolset(Target(etcd=etcd), shared, archive))
+        take_snapshot(order, dependencies=ConfiguredToolset(Target(etcd=etcd), shared, archive))
     assert list(tmp_path.iterdir()) == []
 
 

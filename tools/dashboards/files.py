@@ -38,17 +38,17 @@ def dashboard_text(uid: str) -> str:
         "time": {"from": "now-24h", "to": "now"},
         "timezone": "browser",
         "links": [{"type": "dashboards", "tags": ["etcd-dr"], "title": "etcd-dr", "asDropdown": True}],
-        "templating": {"list": [_datasource(), _cluster()]},
-        "panels": list(_laid_out(content)),
+        "templating": {"list": [_datasource_variable(), _cluster_variable()]},
+        "panels": list(_arrange_panels(content)),
     }
     return json.dumps(dashboard, indent=2, ensure_ascii=False) + "\n"
 
 
-def _datasource() -> dict[str, Any]:
+def _datasource_variable() -> dict[str, Any]:
     return {"name": "datasource", "label": "Data source", "type": "datasource", "query": "prometheus", "hide": 0}
 
 
-def _cluster() -> dict[str, Any]:
+def _cluster_variable() -> dict[str, Any]:
     query = "label_values(etcd_dr_schedule_enabled, cluster)"
     return {
         "name": "cluster",
@@ -67,7 +67,7 @@ def _cluster() -> dict[str, Any]:
     }
 
 
-def _laid_out(content: Sequence[Row | Panel]) -> Iterator[dict[str, Any]]:
+def _arrange_panels(content: Sequence[Row | Panel]) -> Iterator[dict[str, Any]]:
     """Yield the JSON of each panel and row, positioned from left to right on Grafana's 24-column grid."""
     x = y = line_height = 0
     for number, entry in enumerate(content, start=1):

@@ -5,39 +5,44 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from .panels import GREEN, ORANGE, RED, Panel, Query, Row
-from .queries import MEMBER, UP_IS_GOOD, VERDICT, VERDICTS, YES_NO, best, worst
+from .queries import MEMBER_LEGEND, QUORUM_MAPPINGS, QUORUM_QUERY, UP_IS_GOOD, YES_NO, max_by, min_by
 
 MEMBERS: Sequence[Row | Panel] = (
     Row("Quorum"),
     Panel(
-        "Quorum status", "state-timeline", (Query(VERDICT, "{{cluster}}"),), width=12, words=VERDICTS, steps=UP_IS_GOOD
+        "Quorum status",
+        "state-timeline",
+        (Query(QUORUM_QUERY, "{{cluster}}"),),
+        width=12,
+        value_mappings=QUORUM_MAPPINGS,
+        steps=UP_IS_GOOD,
     ),
     Panel(
         "Fault tolerance",
         "stat",
-        (Query(best("fault_tolerance", "cluster"), "{{cluster}}", instant=True),),
+        (Query(max_by("fault_tolerance", "cluster"), "{{cluster}}", instant=True),),
         steps=((None, RED), (0, ORANGE), (1, GREEN)),
     ),
     Panel(
         "Voting members",
         "stat",
         (
-            Query(best("healthy_voters", "cluster"), "{{cluster}} healthy", instant=True),
-            Query(best("voters", "cluster"), "{{cluster}} total", instant=True),
+            Query(max_by("healthy_voters", "cluster"), "{{cluster}} healthy", instant=True),
+            Query(max_by("voters", "cluster"), "{{cluster}} total", instant=True),
         ),
     ),
     Panel(
         "Member up",
         "state-timeline",
-        (Query(best("member_up", "cluster, member"), MEMBER),),
+        (Query(max_by("member_up", "cluster, member"), MEMBER_LEGEND),),
         width=24,
         height=6,
-        words=YES_NO,
+        value_mappings=YES_NO,
     ),
     Panel(
         "Findings",
         "table",
-        (Query(best("finding", "cluster, severity, code, member"), instant=True, format="table"),),
+        (Query(max_by("finding", "cluster, severity, code, member"), instant=True, format="table"),),
         "The codes are described in docs/reference/findings.md. For evidence and next steps, run `etcd-dr health`.",
         width=16,
         height=7,
@@ -46,7 +51,7 @@ MEMBERS: Sequence[Row | Panel] = (
     Panel(
         "Upgrade readiness",
         "table",
-        (Query(f"{best('upgrade_outlook', 'cluster, minor, verdict')} == 1", instant=True, format="table"),),
+        (Query(f"{max_by('upgrade_outlook', 'cluster, minor, verdict')} == 1", instant=True, format="table"),),
         "Whether an upgrade to the next minor version of etcd would expose latent problems (see "
         "docs/how-to/upgrade-etcd.md). For details, run `etcd-dr upgrade check`.",
         width=8,
@@ -59,9 +64,9 @@ MEMBERS: Sequence[Row | Panel] = (
         "timeseries",
         (
             Query(
-                f"{best('member_revision', 'cluster')} - on (cluster) group_right () "
-                f"{best('member_revision', 'cluster, member')}",
-                MEMBER,
+                f"{max_by('member_revision', 'cluster')} - on (cluster) group_right () "
+                f"{max_by('member_revision', 'cluster, member')}",
+                MEMBER_LEGEND,
             ),
         ),
         width=12,
@@ -70,7 +75,7 @@ MEMBERS: Sequence[Row | Panel] = (
     Panel(
         "Apply lag (committed entries not yet applied)",
         "timeseries",
-        (Query(best("member_applied_lag", "cluster, member"), MEMBER),),
+        (Query(max_by("member_applied_lag", "cluster, member"), MEMBER_LEGEND),),
         width=12,
         height=8,
     ),
@@ -78,9 +83,9 @@ MEMBERS: Sequence[Row | Panel] = (
         "Database size",
         "timeseries",
         (
-            Query(best("member_db_size_bytes", "cluster, member"), f"{MEMBER} file"),
-            Query(best("member_db_in_use_bytes", "cluster, member"), f"{MEMBER} in use"),
-            Query(best("member_db_quota_bytes", "cluster, member"), f"{MEMBER} quota"),
+            Query(max_by("member_db_size_bytes", "cluster, member"), f"{MEMBER_LEGEND} file"),
+            Query(max_by("member_db_in_use_bytes", "cluster, member"), f"{MEMBER_LEGEND} in use"),
+            Query(max_by("member_db_quota_bytes", "cluster, member"), f"{MEMBER_LEGEND} quota"),
         ),
         width=12,
         height=8,
@@ -89,7 +94,7 @@ MEMBERS: Sequence[Row | Panel] = (
     Panel(
         "Alarms",
         "table",
-        (Query(best("alarm", "cluster, member, type"), instant=True, format="table"),),
+        (Query(max_by("alarm", "cluster, member, type"), instant=True, format="table"),),
         width=12,
         height=8,
         columns={"cluster": "cluster", "member": "member", "type": "alarm"},
@@ -98,7 +103,7 @@ MEMBERS: Sequence[Row | Panel] = (
     Panel(
         "Round-trip time",
         "timeseries",
-        (Query(best("member_round_trip_seconds", "cluster, member"), MEMBER),),
+        (Query(max_by("member_round_trip_seconds", "cluster, member"), MEMBER_LEGEND),),
         width=8,
         height=7,
         unit="s",
@@ -106,7 +111,7 @@ MEMBERS: Sequence[Row | Panel] = (
     Panel(
         "Clock skew",
         "timeseries",
-        (Query(best("member_clock_offset_seconds", "cluster, member"), MEMBER),),
+        (Query(max_by("member_clock_offset_seconds", "cluster, member"), MEMBER_LEGEND),),
         "How far each member's clock is ahead of the operator's clock. Accurate to about half a second.",
         width=8,
         height=7,
@@ -115,7 +120,7 @@ MEMBERS: Sequence[Row | Panel] = (
     Panel(
         "Health check duration",
         "timeseries",
-        (Query(best("health_round_duration_seconds", "cluster"), "{{cluster}}"),),
+        (Query(max_by("health_round_duration_seconds", "cluster"), "{{cluster}}"),),
         width=8,
         height=7,
         unit="s",
@@ -125,7 +130,7 @@ MEMBERS: Sequence[Row | Panel] = (
         "bargauge",
         (
             Query(
-                f"{worst('cert_not_after_seconds', 'cluster, role, source, subject')} - time()",
+                f"{min_by('cert_not_after_seconds', 'cluster, role, source, subject')} - time()",
                 "{{cluster}} {{role}} {{source}} {{subject}}",
                 instant=True,
             ),

@@ -15,7 +15,7 @@ GREEN = "green"
 ORANGE = "orange"
 RED = "red"
 BLUE = "blue"
-Steps = Sequence[tuple[float | None, str]]
+ThresholdSteps = Sequence[tuple[float | None, str]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,8 +43,8 @@ class Panel:
     width: int = 6
     height: int = 5
     unit: str = "none"
-    steps: Steps = ((None, BLUE),)
-    words: Mapping[str, tuple[str, str]] = field(default_factory=dict)
+    steps: ThresholdSteps = ((None, BLUE),)
+    value_mappings: Mapping[str, tuple[str, str]] = field(default_factory=dict)
     columns: Mapping[str, str] = field(default_factory=dict)
     stacked: bool = False
 
@@ -99,7 +99,7 @@ def _defaults(panel: Panel) -> dict[str, Any]:
         "unit": panel.unit,
         "color": {"mode": "palette-classic" if panel.kind == "timeseries" else "thresholds"},
         "thresholds": {"mode": "absolute", "steps": [{"color": color, "value": value} for value, color in panel.steps]},
-        "mappings": [_mapping(panel.words)] if panel.words else [],
+        "mappings": [_mapping(panel.value_mappings)] if panel.value_mappings else [],
     }
     if panel.kind == "timeseries":
         stacking = {"mode": "normal" if panel.stacked else "none", "group": "A"}
@@ -127,11 +127,16 @@ def _transformations(panel: Panel) -> list[dict[str, Any]]:
     ]
 
 
-_LAST = {"calcs": ["lastNotNull"], "fields": "", "values": False}
+_REDUCE_TO_LAST = {"calcs": ["lastNotNull"], "fields": "", "values": False}
 _OPTIONS: dict[str, dict[str, Any]] = {
-    "stat": {"reduceOptions": _LAST, "colorMode": "background", "graphMode": "none", "textMode": "value_and_name"},
+    "stat": {
+        "reduceOptions": _REDUCE_TO_LAST,
+        "colorMode": "background",
+        "graphMode": "none",
+        "textMode": "value_and_name",
+    },
     "timeseries": {"legend": {"displayMode": "list", "placement": "bottom"}, "tooltip": {"mode": "multi"}},
     "state-timeline": {"legend": {"displayMode": "list", "placement": "bottom"}, "mergeValues": True},
     "table": {"showHeader": True},
-    "bargauge": {"reduceOptions": _LAST, "displayMode": "basic", "orientation": "horizontal"},
+    "bargauge": {"reduceOptions": _REDUCE_TO_LAST, "displayMode": "basic", "orientation": "horizontal"},
 }

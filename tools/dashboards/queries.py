@@ -7,20 +7,20 @@ from __future__ import annotations
 
 from .panels import GREEN, ORANGE, RED
 
-SELECTED = '{cluster=~"$cluster"}'
-PLACE = "{{cluster}} {{store}}"
-MEMBER = "{{cluster}} {{member}}"
+CLUSTER_SELECTOR = '{cluster=~"$cluster"}'
+STORE_LEGEND = "{{cluster}} {{store}}"
+MEMBER_LEGEND = "{{cluster}} {{member}}"
 UP_IS_GOOD = ((None, RED), (1, GREEN))
 YES_NO = {"0": ("no", RED), "1": ("yes", GREEN)}
-NONE_IS_GOOD = ((None, GREEN), (1, RED))
+ZERO_IS_GOOD = ((None, GREEN), (1, RED))
 
 
-def best(metric: str, by: str = "cluster, store", **labels: str) -> str:
+def max_by(metric: str, by: str = "cluster, store", **labels: str) -> str:
     """Return a query for the maximum of a metric across all scraped processes."""
     return f"max by ({by}) (etcd_dr_{metric}{_selector(labels)})"
 
 
-def worst(metric: str, by: str = "cluster, store", **labels: str) -> str:
+def min_by(metric: str, by: str = "cluster, store", **labels: str) -> str:
     """Return a query for the minimum of a metric across all scraped processes."""
     return f"min by ({by}) (etcd_dr_{metric}{_selector(labels)})"
 
@@ -39,20 +39,20 @@ def increase(metric: str, by: str, **labels: str) -> str:
 
 def age(metric: str) -> str:
     """Return a query for the seconds since a timestamp metric. The query has no result if the timestamp is 0."""
-    return f"time() - ({best(metric)} > 0)"
+    return f"time() - ({max_by(metric)} > 0)"
 
 
 def _selector(labels: dict[str, str]) -> str:
     return "{" + ", ".join(['cluster=~"$cluster"', *(f'{key}="{value}"' for key, value in labels.items())]) + "}"
 
 
-VERDICTS = {
+QUORUM_MAPPINGS = {
     "3": ("has quorum", GREEN),
     "2": ("has quorum, no fault tolerance", ORANGE),
     "1": ("quorum lost, possibly temporarily", RED),
     "0": ("unknown", RED),
 }
-VERDICT = " or ".join(
-    f"({best('quorum_verdict', 'cluster', verdict=verdict)} == 1) * 0 + {number}"
+QUORUM_QUERY = " or ".join(
+    f"({max_by('quorum_verdict', 'cluster', verdict=verdict)} == 1) * 0 + {number}"
     for number, verdict in ((3, "held"), (2, "held-without-tolerance"), (1, "lost-may-return"), (0, "cannot-tell"))
 )

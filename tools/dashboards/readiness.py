@@ -5,11 +5,16 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from .panels import GREEN, ORANGE, RED, Panel, Query, Row
-from .queries import NONE_IS_GOOD, PLACE, UP_IS_GOOD, VERDICT, VERDICTS, age, best, worst
+from .queries import QUORUM_MAPPINGS, QUORUM_QUERY, STORE_LEGEND, UP_IS_GOOD, ZERO_IS_GOOD, age, max_by, min_by
 
-_ANSWERS = {"3": ("yes", GREEN), "2": ("yes, with caveats", ORANGE), "1": ("unknown", ORANGE), "0": ("no", RED)}
-_ANSWER = " or ".join(
-    f"({best('recoverable', answer=verdict)} == 1) * 0 + {number}"
+_RECOVERABLE_MAPPINGS = {
+    "3": ("yes", GREEN),
+    "2": ("yes, with caveats", ORANGE),
+    "1": ("unknown", ORANGE),
+    "0": ("no", RED),
+}
+_RECOVERABLE_QUERY = " or ".join(
+    f"({max_by('recoverable', answer=verdict)} == 1) * 0 + {number}"
     for number, verdict in enumerate(("no", "unknown", "yes-but", "yes"))
 )
 READINESS: Sequence[Row | Panel] = (
@@ -17,50 +22,61 @@ READINESS: Sequence[Row | Panel] = (
     Panel(
         "Recoverable now",
         "stat",
-        (Query(_ANSWER, PLACE, instant=True),),
+        (Query(_RECOVERABLE_QUERY, STORE_LEGEND, instant=True),),
         "The verdict of `etcd-dr readiness` (see docs/concepts/recovery-readiness.md).",
-        words=_ANSWERS,
+        value_mappings=_RECOVERABLE_MAPPINGS,
         steps=((None, RED), (1, ORANGE), (3, GREEN)),
     ),
     Panel(
         "Potential data loss",
         "stat",
-        (Query(worst("rpo_seconds"), PLACE, instant=True),),
+        (Query(min_by("rpo_seconds"), STORE_LEGEND, instant=True),),
         "Time since the newest verified snapshot or the end of the change log.",
         unit="s",
     ),
     Panel(
         "Estimated recovery time",
         "stat",
-        (Query(best("recovery_estimate_seconds"), PLACE, instant=True),),
+        (Query(max_by("recovery_estimate_seconds"), STORE_LEGEND, instant=True),),
         "Based on the last drill and the database size. Does not include the time for human response and manual steps.",
         unit="s",
     ),
-    Panel("Quorum", "stat", (Query(VERDICT, "{{cluster}}", instant=True),), words=VERDICTS, steps=UP_IS_GOOD),
+    Panel(
+        "Quorum",
+        "stat",
+        (Query(QUORUM_QUERY, "{{cluster}}", instant=True),),
+        value_mappings=QUORUM_MAPPINGS,
+        steps=UP_IS_GOOD,
+    ),
     Panel(
         "Verified snapshots",
         "stat",
-        (Query(best("restorable_points"), PLACE, instant=True),),
+        (Query(max_by("restorable_points"), STORE_LEGEND, instant=True),),
         steps=((None, RED), (1, ORANGE), (2, GREEN)),
     ),
     Panel(
         "Damaged objects",
         "stat",
-        (Query(best("catalog_corrupt_objects"), PLACE, instant=True),),
-        steps=NONE_IS_GOOD,
+        (Query(max_by("catalog_corrupt_objects"), STORE_LEGEND, instant=True),),
+        steps=ZERO_IS_GOOD,
     ),
     Panel(
         "Time since last successful drill",
         "stat",
-        (Query(age("drill_last_success_timestamp_seconds"), PLACE, instant=True),),
+        (Query(age("drill_last_success_timestamp_seconds"), STORE_LEGEND, instant=True),),
         "Empty if no drill has passed yet.",
         unit="s",
     ),
-    Panel("Mass deletion detected", "stat", (Query(best("mass_deletion"), PLACE, instant=True),), steps=NONE_IS_GOOD),
+    Panel(
+        "Mass deletion detected",
+        "stat",
+        (Query(max_by("mass_deletion"), STORE_LEGEND, instant=True),),
+        steps=ZERO_IS_GOOD,
+    ),
     Panel(
         "Recovery risks",
         "table",
-        (Query(best("recoverable_reason", "cluster, store, code, weight"), instant=True, format="table"),),
+        (Query(max_by("recoverable_reason", "cluster, store, code, weight"), instant=True, format="table"),),
         "The codes are described in docs/concepts/recovery-readiness.md.",
         width=24,
         columns={"cluster": "cluster", "store": "store", "weight": "weight", "code": "code"},
@@ -70,9 +86,9 @@ READINESS: Sequence[Row | Panel] = (
         "Potential data loss and RPO",
         "timeseries",
         (
-            Query(worst("rpo_seconds"), f"{PLACE} current"),
-            Query(worst("rpo_projected_seconds"), f"{PLACE} projected until the next snapshot"),
-            Query(best("rpo_objective_seconds"), f"{PLACE} objective"),
+            Query(min_by("rpo_seconds"), f"{STORE_LEGEND} current"),
+            Query(min_by("rpo_projected_seconds"), f"{STORE_LEGEND} projected until the next snapshot"),
+            Query(max_by("rpo_objective_seconds"), f"{STORE_LEGEND} objective"),
         ),
         width=12,
         height=8,
@@ -82,8 +98,8 @@ READINESS: Sequence[Row | Panel] = (
         "Estimated restore time and RTO",
         "timeseries",
         (
-            Query(best("rto_seconds"), f"{PLACE} estimated"),
-            Query(best("rto_objective_seconds"), f"{PLACE} objective"),
+            Query(max_by("rto_seconds"), f"{STORE_LEGEND} estimated"),
+            Query(max_by("rto_objective_seconds"), f"{STORE_LEGEND} objective"),
         ),
         width=12,
         height=8,
@@ -92,7 +108,7 @@ READINESS: Sequence[Row | Panel] = (
     Panel(
         "RPO compliance",
         "stat",
-        (Query(worst("rpo_kept_ratio"), PLACE, instant=True),),
+        (Query(min_by("rpo_kept_ratio"), STORE_LEGEND, instant=True),),
         "Fraction of the objectives window during which the potential data loss was within the RPO.",
         unit="percentunit",
         width=8,
@@ -100,7 +116,7 @@ READINESS: Sequence[Row | Panel] = (
     Panel(
         "Remaining RPO error budget",
         "stat",
-        (Query(worst("rpo_budget_left_ratio"), PLACE, instant=True),),
+        (Query(min_by("rpo_budget_left_ratio"), STORE_LEGEND, instant=True),),
         unit="percentunit",
         steps=((None, RED), (0, ORANGE), (0.25, GREEN)),
         width=8,
@@ -108,7 +124,7 @@ READINESS: Sequence[Row | Panel] = (
     Panel(
         "Largest potential data loss in the window",
         "stat",
-        (Query(best("rpo_worst_seconds"), PLACE, instant=True),),
+        (Query(max_by("rpo_worst_seconds"), STORE_LEGEND, instant=True),),
         unit="s",
         width=8,
     ),
@@ -116,7 +132,7 @@ READINESS: Sequence[Row | Panel] = (
     Panel(
         "Snapshots by verification level",
         "timeseries",
-        (Query(best("snapshots", "cluster, store, level"), f"{PLACE} {{{{level}}}}"),),
+        (Query(max_by("snapshots", "cluster, store, level"), f"{STORE_LEGEND} {{{{level}}}}"),),
         width=12,
         height=8,
         stacked=True,
@@ -125,8 +141,8 @@ READINESS: Sequence[Row | Panel] = (
         "Live keys",
         "timeseries",
         (
-            Query(best("live_keys"), f"{PLACE} in the newest snapshot"),
-            Query(best("keys"), f"{PLACE} in the cluster"),
+            Query(max_by("live_keys"), f"{STORE_LEGEND} in the newest snapshot"),
+            Query(max_by("keys"), f"{STORE_LEGEND} in the cluster"),
         ),
         "Mass-deletion detection reports a sudden drop (see docs/how-to/detect-mass-deletion.md).",
         width=12,

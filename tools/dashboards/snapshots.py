@@ -5,36 +5,39 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from .panels import BLUE, GREEN, ORANGE, RED, Panel, Query, Row
-from .queries import PLACE, SELECTED, YES_NO, age, best, increase, worst
+from .queries import CLUSTER_SELECTOR, STORE_LEGEND, YES_NO, age, increase, max_by, min_by
 
-_STEPS_OF_TASKS = ((None, GREEN), (1, RED))
+_TASK_THRESHOLDS = ((None, GREEN), (1, RED))
 SNAPSHOTS: Sequence[Row | Panel] = (
     Row("Runs"),
     Panel(
-        "Age of newest snapshot", "stat", (Query(age("last_success_timestamp_seconds"), PLACE, instant=True),), unit="s"
+        "Age of newest snapshot",
+        "stat",
+        (Query(age("last_success_timestamp_seconds"), STORE_LEGEND, instant=True),),
+        unit="s",
     ),
     Panel(
         "Age of newest verified snapshot",
         "stat",
-        (Query(age("newest_restorable_timestamp_seconds"), PLACE, instant=True),),
+        (Query(age("newest_restorable_timestamp_seconds"), STORE_LEGEND, instant=True),),
         unit="s",
     ),
     Panel(
         "Time until next run",
         "stat",
-        (Query(f"{best('next_run_timestamp_seconds')} - time()", PLACE, instant=True),),
+        (Query(f"{max_by('next_run_timestamp_seconds')} - time()", STORE_LEGEND, instant=True),),
         unit="s",
     ),
     Panel(
         "Consecutive failures",
         "stat",
-        (Query(best("snapshot_failures_in_a_row"), PLACE, instant=True),),
+        (Query(max_by("snapshot_failures_in_a_row"), STORE_LEGEND, instant=True),),
         steps=((None, GREEN), (1, ORANGE), (2, RED)),
     ),
     Panel(
         "Runs by result",
         "timeseries",
-        (Query(increase("snapshot", "cluster, store, result"), f"{PLACE} {{{{result}}}}"),),
+        (Query(increase("snapshot", "cluster, store, result"), f"{STORE_LEGEND} {{{{result}}}}"),),
         width=12,
         height=8,
         stacked=True,
@@ -45,8 +48,8 @@ SNAPSHOTS: Sequence[Row | Panel] = (
         tuple(
             Query(
                 f"histogram_quantile({share}, sum by (cluster, store, le) "
-                f"(rate(etcd_dr_snapshot_duration_seconds_bucket{SELECTED}[1d])))",
-                f"{PLACE} {name}",
+                f"(rate(etcd_dr_snapshot_duration_seconds_bucket{CLUSTER_SELECTOR}[1d])))",
+                f"{STORE_LEGEND} {name}",
             )
             for share, name in ((0.5, "median"), (0.95, "p95"))
         ),
@@ -60,10 +63,10 @@ SNAPSHOTS: Sequence[Row | Panel] = (
         "timeseries",
         (
             Query(
-                f"sum by (cluster, store, phase) (increase(etcd_dr_snapshot_phase_seconds_total{SELECTED}[1d])) "
+                f"sum by (cluster, store, phase) (increase(etcd_dr_snapshot_phase_seconds_total{CLUSTER_SELECTOR}[1d])) "
                 "/ on (cluster, store) group_left () "
-                f"(sum by (cluster, store) (increase(etcd_dr_snapshot_duration_seconds_count{SELECTED}[1d])) > 0)",
-                f"{PLACE} {{{{phase}}}}",
+                f"(sum by (cluster, store) (increase(etcd_dr_snapshot_duration_seconds_count{CLUSTER_SELECTOR}[1d])) > 0)",
+                f"{STORE_LEGEND} {{{{phase}}}}",
             ),
         ),
         "Average over the last day. Phases overlap, so they do not add up to the total duration.",
@@ -76,9 +79,9 @@ SNAPSHOTS: Sequence[Row | Panel] = (
         "timeseries",
         (
             Query(
-                f"sum by (cluster, store) (increase(etcd_dr_snapshot_stored_bytes_total{SELECTED}[1d])) "
-                f"/ (sum by (cluster, store) (increase(etcd_dr_snapshot_duration_seconds_sum{SELECTED}[1d])) > 0)",
-                PLACE,
+                f"sum by (cluster, store) (increase(etcd_dr_snapshot_stored_bytes_total{CLUSTER_SELECTOR}[1d])) "
+                f"/ (sum by (cluster, store) (increase(etcd_dr_snapshot_duration_seconds_sum{CLUSTER_SELECTOR}[1d])) > 0)",
+                STORE_LEGEND,
             ),
         ),
         "Stored bytes divided by the total run time, averaged over the last day.",
@@ -91,8 +94,8 @@ SNAPSHOTS: Sequence[Row | Panel] = (
         "Size of the newest snapshot",
         "timeseries",
         (
-            Query(best("snapshot_size_bytes"), f"{PLACE} uncompressed"),
-            Query(best("snapshot_stored_size_bytes"), f"{PLACE} stored"),
+            Query(max_by("snapshot_size_bytes"), f"{STORE_LEGEND} uncompressed"),
+            Query(max_by("snapshot_stored_size_bytes"), f"{STORE_LEGEND} stored"),
         ),
         width=12,
         height=8,
@@ -101,7 +104,7 @@ SNAPSHOTS: Sequence[Row | Panel] = (
     Panel(
         "Compression ratio",
         "timeseries",
-        (Query(f"{best('snapshot_size_bytes')} / {best('snapshot_stored_size_bytes')}", PLACE),),
+        (Query(f"{max_by('snapshot_size_bytes')} / {max_by('snapshot_stored_size_bytes')}", STORE_LEGEND),),
         "Uncompressed size divided by stored size.",
         width=12,
         height=8,
@@ -109,35 +112,35 @@ SNAPSHOTS: Sequence[Row | Panel] = (
     Panel(
         "Store reachable",
         "state-timeline",
-        (Query(worst("store_probe_success"), PLACE),),
+        (Query(min_by("store_probe_success"), STORE_LEGEND),),
         width=12,
-        words=YES_NO,
+        value_mappings=YES_NO,
     ),
     Panel(
         "Snapshot hash matches live members",
         "state-timeline",
-        (Query(worst("hashkv_match"), PLACE),),
+        (Query(min_by("hashkv_match"), STORE_LEGEND),),
         width=12,
-        words=YES_NO,
+        value_mappings=YES_NO,
     ),
     Panel(
         "Periodic verifications",
         "timeseries",
-        (Query(increase("verification", "cluster, store, result"), f"{PLACE} {{{{result}}}}"),),
+        (Query(increase("verification", "cluster, store, result"), f"{STORE_LEGEND} {{{{result}}}}"),),
         width=8,
         height=7,
     ),
     Panel(
         "Retention",
         "timeseries",
-        (Query(increase("retention", "cluster, store, result"), f"{PLACE} {{{{result}}}}"),),
+        (Query(increase("retention", "cluster, store, result"), f"{STORE_LEGEND} {{{{result}}}}"),),
         width=8,
         height=7,
     ),
     Panel(
         "Incomplete snapshots",
         "timeseries",
-        (Query(best("catalog_uncommitted"), PLACE),),
+        (Query(max_by("catalog_uncommitted"), STORE_LEGEND),),
         "Snapshot folders without a manifest, from running or interrupted uploads. They are deleted after a day.",
         width=8,
         height=7,
@@ -147,8 +150,8 @@ SNAPSHOTS: Sequence[Row | Panel] = (
         "Change log lag",
         "timeseries",
         (
-            Query(age("changes_covered_until_timestamp_seconds"), PLACE),
-            Query(best("changes_behind_limit_seconds"), f"{PLACE} limit"),
+            Query(age("changes_covered_until_timestamp_seconds"), STORE_LEGEND),
+            Query(max_by("changes_behind_limit_seconds"), f"{STORE_LEGEND} limit"),
         ),
         "A restore would lose the writes of this period. Empty if the change log is disabled.",
         width=8,
@@ -158,7 +161,7 @@ SNAPSHOTS: Sequence[Row | Panel] = (
     Panel(
         "Recorded changes",
         "timeseries",
-        (Query(increase("changes_recorded", "cluster, store"), PLACE),),
+        (Query(increase("changes_recorded", "cluster, store"), STORE_LEGEND),),
         width=8,
         height=7,
     ),
@@ -166,8 +169,8 @@ SNAPSHOTS: Sequence[Row | Panel] = (
         "Changes buffered for upload",
         "timeseries",
         (
-            Query(best("changes_waiting_bytes"), PLACE),
-            Query(best("changes_waiting_limit_bytes"), f"{PLACE} limit"),
+            Query(max_by("changes_waiting_bytes"), STORE_LEGEND),
+            Query(max_by("changes_waiting_limit_bytes"), f"{STORE_LEGEND} limit"),
         ),
         width=8,
         height=7,
@@ -176,7 +179,7 @@ SNAPSHOTS: Sequence[Row | Panel] = (
     Panel(
         "Gaps",
         "stat",
-        (Query(best("changes_gaps"), PLACE, instant=True),),
+        (Query(max_by("changes_gaps"), STORE_LEGEND, instant=True),),
         "Periods that the change log does not cover. For these periods, snapshots are the only restore points.",
         steps=((None, GREEN), (1, ORANGE)),
         width=12,
@@ -184,8 +187,8 @@ SNAPSHOTS: Sequence[Row | Panel] = (
     Panel(
         "Change log matches snapshots",
         "stat",
-        (Query(worst("changes_agree"), PLACE, instant=True),),
-        words=YES_NO,
+        (Query(min_by("changes_agree"), STORE_LEGEND, instant=True),),
+        value_mappings=YES_NO,
         steps=((None, RED), (1, GREEN)),
         width=12,
     ),
@@ -193,9 +196,9 @@ SNAPSHOTS: Sequence[Row | Panel] = (
     Panel(
         "Failing tasks",
         "table",
-        (Query(f"{best('job_failing', 'cluster, task')} == 1", instant=True, format="table"),),
+        (Query(f"{max_by('job_failing', 'cluster, task')} == 1", instant=True, format="table"),),
         width=8,
-        steps=_STEPS_OF_TASKS,
+        steps=_TASK_THRESHOLDS,
         columns={"cluster": "cluster", "task": "task"},
     ),
     Panel(
@@ -220,10 +223,10 @@ SNAPSHOTS: Sequence[Row | Panel] = (
     Panel(
         "Leader",
         "state-timeline",
-        (Query(f"max by (cluster, instance) (etcd_dr_leader{SELECTED})", "{{cluster}} {{instance}}"),),
+        (Query(f"max by (cluster, instance) (etcd_dr_leader{CLUSTER_SELECTOR})", "{{cluster}} {{instance}}"),),
         "The replica that is the leader for each cluster.",
         width=16,
-        words={"0": ("standby", BLUE), "1": ("leader", GREEN)},
+        value_mappings={"0": ("standby", BLUE), "1": ("leader", GREEN)},
     ),
     Panel(
         "Leadership mode",

@@ -26,11 +26,11 @@ from urllib.parse import urlsplit
 
 from pydantic import Field
 
-from etcd_dr.adapters.local_files import read_named
-from etcd_dr.config.connections import EtcdSection, in_brackets
+from etcd_dr.adapters.local_files import read_user_file
+from etcd_dr.config.connections import EtcdSection, suggest_ipv6_brackets
 from etcd_dr.domain.members.observation import Certificate, CertificateRole
-from etcd_dr.domain.nodes.clients import printed_by
-from etcd_dr.domain.text import as_utf8, host_and_port
+from etcd_dr.domain.nodes.pod_clients import print_key_command
+from etcd_dr.domain.text import as_utf8, join_host_port
 from etcd_dr.errors import ConfigError, EtcdError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.linux import memfd_create
@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 
 # The CA bundle paths that etcdctl searches (Go: crypto/x509/root_linux.go, certFiles).
-_BUNDLES = (
+_CA_BUNDLE_PATHS = (
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
@@ -53,7 +53,7 @@ _BUNDLES = (
     "/etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
     "/etc/ssl/cert.pem",
 )
-_MAX_AUTHORITIES = 1000
+_MAX_CA_CERTIFICATES = 1000
 
 
 class Tunnel(Protocol):
@@ -66,7 +66,7 @@ class Tunnel(Protocol):
     def failure(self) -> EtcdError | None:
         """The error that explains why connections close or hang, or None if the member is reachable."""
 
-    def delay(self, seconds: float) -> EtcdError | None:
+    def slow_open_error(self, seconds: float) -> EtcdError | None:
         """Return an error if opening the tunnel took most of the last `seconds`, leaving little time for the member."""
 
 
@@ -88,7 +88,7 @@ class Endpoint:
     @property
     def address(self) -> str:
         """The `host:port` string, with brackets around an IPv6 address."""
-        return host_and_port(self.host, self.port)
+        return join_host_port(self.host, self.port)
 
     def dial(self, seconds: float) -> socket.socket:
         """Open a socket with a timeout of `seconds` per operation. Raises OSError or UnicodeError on failure."""
@@ -102,7 +102,7 @@ class Endpoint:
         return self.tunnel.failure if self.tunnel is not None else None
 
 
-class HeldFile(PosixPath):
+class InMemoryFile(PosixPath):
     """A path whose content is kept in memory.
 
     It represents a key of a Secret or ConfigMap, or a file on a node (`NODE:PATH`).
@@ -138,7 +138,7 @@ def parse_endpoint(url: str) -> Endpoint:
         ):
             host = parts.hostname.replace("%25", "%")  # the zone separator of a link-local address (RFC 6874)
             return Endpoint(url=url, host=host, port=parts.port, uses_tls=parts.scheme == "https")
-    if corrected_url := in_brackets(url):
+    if corrected_url := suggest_ipv6_brackets(url):
         raise ConfigError(
             "invalid endpoint URL", subject=url, next_step=f"Enclose the IPv6 address in brackets: {corrected_url}"
         )
@@ -172,7 +172,7 @@ class TlsMaterial:
     ca_pem: bytes | None
     identity: ClientIdentity | None
     expected_name: str | None
-    trusts_anyone: bool = False
+    skips_verification: bool = False
 
 
 def read_tls_material(section: EtcdSection) -> TlsMaterial:
@@ -184,14 +184,14 @@ def read_tls_material(section: EtcdSection) -> TlsMaterial:
     Raises ConfigError, with the file as its subject, if a file is missing or invalid or if the key does not match.
     """
     if section.cacert is None:
-        ca_pem = _system_roots()
+        ca_pem = _read_system_ca_bundle()
     else:
-        ca_pem = _read(section.cacert, what="CA file")
-        _certificates(ca_pem, section.cacert, what="CA file")
+        ca_pem = _read_file(section.cacert, description="CA file")
+        _parse_certificates(ca_pem, section.cacert, description="CA file")
     identity = None
     if section.cert is not None and section.key is not None:
         # Retry once, because the files may have been rotated between reading the certificate and reading the key.
-        identity = _read_pair(section.cert, section.key) or _read_pair(section.cert, section.key)
+        identity = _read_key_pair(section.cert, section.key) or _read_key_pair(section.cert, section.key)
         if identity is None:
             raise ConfigError(
                 f"the private key does not match the certificate in {section.cert}",
@@ -205,7 +205,7 @@ def read_tls_material(section: EtcdSection) -> TlsMaterial:
     return TlsMaterial(section.cacert, ca_pem, identity, section.server_name, section.insecure_skip_tls_verify)
 
 
-def password_of(section: EtcdSection) -> str:
+def read_configured_password(section: EtcdSection) -> str:
     """Return the configured user's password. Raises ConfigError if the password file is unset or invalid."""
     if section.password_file is None:
         raise ConfigError(
@@ -220,7 +220,7 @@ def password_of(section: EtcdSection) -> str:
 def read_password(path: Path) -> str:
     """Read a password file, ignoring trailing blank lines. Raises ConfigError if it is unreadable or invalid."""
     try:
-        password = _read(path, what="password file").decode()
+        password = _read_file(path, description="password file").decode()
     except UnicodeDecodeError as error:
         raise ConfigError(
             "the password file is not valid UTF-8",
@@ -244,26 +244,26 @@ def read_password(path: Path) -> str:
     return password
 
 
-def trusting_context(material: TlsMaterial, *, protocols: Sequence[str] = ()) -> ssl.SSLContext:
+def create_verifying_context(material: TlsMaterial, *, protocols: Sequence[str] = ()) -> ssl.SSLContext:
     """Create a TLS context that verifies the server as configured and presents the client certificate.
 
     As in gRPC, an intermediate CA in the CA file is a trust anchor, and the common name is not treated as a hostname.
     Raises ConfigError if a file cannot be loaded.
     """
-    if material.trusts_anyone:
-        return accepting_context(material, protocols=protocols)
+    if material.skips_verification:
+        return create_unverified_context(material, protocols=protocols)
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.hostname_checks_common_name = False
     context.verify_flags |= ssl.VerifyFlags.VERIFY_X509_PARTIAL_CHAIN
     if material.ca_pem is None:
         context.load_default_certs()
     else:
-        with _usable(material.ca_file, what="CA file"):
+        with _translate_load_errors(material.ca_file, description="CA file"):
             context.load_verify_locations(cadata=material.ca_pem.decode("ascii", errors="ignore"))
-    return _showing_ours(context, material, protocols)
+    return _configure_client(context, material, protocols)
 
 
-def accepting_context(material: TlsMaterial | None = None, *, protocols: Sequence[str] = ()) -> ssl.SSLContext:
+def create_unverified_context(material: TlsMaterial | None = None, *, protocols: Sequence[str] = ()) -> ssl.SSLContext:
     """Create a TLS context that accepts any server certificate.
 
     Do not send secrets over it unless the user has disabled verification. Raises ConfigError if the client certificate
@@ -272,7 +272,7 @@ def accepting_context(material: TlsMaterial | None = None, *, protocols: Sequenc
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE
-    return _showing_ours(context, material, protocols)
+    return _configure_client(context, material, protocols)
 
 
 def read_certificates(path: Path, role: CertificateRole) -> tuple[Certificate, ...]:
@@ -282,16 +282,16 @@ def read_certificates(path: Path, role: CertificateRole) -> tuple[Certificate, .
     """
     is_ca = role is CertificateRole.CA
     description = "CA file" if is_ca else "client certificate"
-    pem = _read(path, what=description, rejects_utf16=not is_ca)
-    limit = _MAX_AUTHORITIES if is_ca else 1
-    certificates = _certificates(pem, path, what=description)[:limit]
-    with _usable(path, what=description):
-        return tuple(described(certificate, role, str(path)) for certificate in certificates)
+    pem = _read_file(path, description=description, rejects_utf16=not is_ca)
+    limit = _MAX_CA_CERTIFICATES if is_ca else 1
+    certificates = _parse_certificates(pem, path, description=description)[:limit]
+    with _translate_load_errors(path, description=description):
+        return tuple(describe_certificate(certificate, role, str(path)) for certificate in certificates)
 
 
-def described(certificate: x509.Certificate, role: CertificateRole, source: str) -> Certificate:
+def describe_certificate(certificate: x509.Certificate, role: CertificateRole, source: str) -> Certificate:
     """Convert an X.509 certificate to a `Certificate`. Raises ValueError if one of its fields is malformed."""
-    key_id, issuer_key_id, _ = extensions_of(certificate)
+    key_id, issuer_key_id, _ = parse_extensions(certificate)
     return Certificate(
         role=role,
         subject=certificate.subject.rfc4514_string(),
@@ -305,7 +305,7 @@ def described(certificate: x509.Certificate, role: CertificateRole, source: str)
     )
 
 
-def extensions_of(certificate: x509.Certificate) -> tuple[str, str, tuple[str, ...]]:
+def parse_extensions(certificate: x509.Certificate) -> tuple[str, str, tuple[str, ...]]:
     """Return a certificate's subject key ID, authority key ID and subject alternative names.
 
     The IDs are hexadecimal. A missing extension results in an empty value.
@@ -325,22 +325,24 @@ def extensions_of(certificate: x509.Certificate) -> tuple[str, str, tuple[str, .
     return key_id, issuer_key_id, names
 
 
-def _system_roots() -> bytes | None:
+def _read_system_ca_bundle() -> bytes | None:
     """Return the system CA bundle. OpenSSL's path, which honors SSL_CERT_FILE, is tried before Go's paths."""
     openssl_bundle = ssl.get_default_verify_paths().cafile
-    for path in ([openssl_bundle] if openssl_bundle else []) + list(_BUNDLES):
+    for path in ([openssl_bundle] if openssl_bundle else []) + list(_CA_BUNDLE_PATHS):
         with contextlib.suppress(OSError):
             return Path(path).read_bytes()
     return None
 
 
-def _showing_ours(context: ssl.SSLContext, material: TlsMaterial | None, protocols: Sequence[str]) -> ssl.SSLContext:
+def _configure_client(
+    context: ssl.SSLContext, material: TlsMaterial | None, protocols: Sequence[str]
+) -> ssl.SSLContext:
     if protocols:
         context.set_alpn_protocols(list(protocols))
     if material is not None and material.identity is not None:
         identity = material.identity
-        with _usable(identity.cert_file, what="client certificate or its key"):
-            if isinstance(identity.key_file, HeldFile):
+        with _translate_load_errors(identity.cert_file, description="client certificate or its key"):
+            if isinstance(identity.key_file, InMemoryFile):
                 with os.fdopen(memfd_create("etcd-dr-client"), "wb", buffering=0) as file:  # `ssl` reads only files
                     file.write(identity.certificate_pem + b"\n" + identity.key_pem)
                     context.load_cert_chain(f"/proc/self/fd/{file.fileno()}", password="")
@@ -350,24 +352,24 @@ def _showing_ours(context: ssl.SSLContext, material: TlsMaterial | None, protoco
     return context
 
 
-def _read_pair(cert_file: Path, key_file: Path) -> ClientIdentity | None:
+def _read_key_pair(cert_file: Path, key_file: Path) -> ClientIdentity | None:
     """Read a certificate and its private key. Return None if they do not match."""
-    certificate_pem = _read(cert_file, what="client certificate", rejects_utf16=True)
-    key_pem = _read(key_file, what="client key", rejects_utf16=True)
-    leaf = _certificates(certificate_pem, cert_file, what="client certificate")[0]
-    if _public_bytes(leaf.public_key()) != _public_bytes(_private_key(key_pem, key_file).public_key()):
+    certificate_pem = _read_file(cert_file, description="client certificate", rejects_utf16=True)
+    key_pem = _read_file(key_file, description="client key", rejects_utf16=True)
+    leaf = _parse_certificates(certificate_pem, cert_file, description="client certificate")[0]
+    if _public_bytes(leaf.public_key()) != _public_bytes(_parse_private_key(key_pem, key_file).public_key()):
         return None
     return ClientIdentity(cert_file, key_file, leaf, certificate_pem, key_pem)
 
 
-def _read(path: Path, *, what: str, rejects_utf16: bool = False) -> bytes:
-    if isinstance(path, HeldFile):
+def _read_file(path: Path, *, description: str, rejects_utf16: bool = False) -> bytes:
+    if isinstance(path, InMemoryFile):
         return path.body
     next_step = hint("Check the path and its permissions:", ShellCommand(f"ls -lL {shlex.quote(str(path))}"))
-    body = read_named(path, f"the {what}", kind=ConfigError, next_step=next_step)
+    body = read_user_file(path, f"the {description}", error_type=ConfigError, next_step=next_step)
     if rejects_utf16 and body.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
         raise ConfigError(  # OpenSSL reads these files itself
-            f"the {what} is encoded as UTF-16 (the PowerShell default) instead of UTF-8",
+            f"the {description} is encoded as UTF-16 (the PowerShell default) instead of UTF-8",
             subject=str(path),
             next_step=hint(
                 "Convert the file to UTF-8:",
@@ -377,7 +379,7 @@ def _read(path: Path, *, what: str, rejects_utf16: bool = False) -> bytes:
     return as_utf8(body)
 
 
-def _certificates(pem: bytes, path: Path, *, what: str) -> list[x509.Certificate]:
+def _parse_certificates(pem: bytes, path: Path, *, description: str) -> list[x509.Certificate]:
     from cryptography import x509  # noqa: PLC0415 - cryptography is slow to import
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
 
@@ -386,34 +388,36 @@ def _certificates(pem: bytes, path: Path, *, what: str) -> list[x509.Certificate
     except (ValueError, UnsupportedAlgorithm) as error:
         key_note = " (the file contains a private key)" if b"PRIVATE KEY-----" in pem else ""
         raise ConfigError(
-            f"no valid PEM certificate found in the {what}{key_note}",
+            f"no valid PEM certificate found in the {description}{key_note}",
             subject=str(path),
-            next_step=_look_at(path),
+            next_step=_inspect_hint(path),
         ) from error
 
 
 @contextlib.contextmanager
-def _usable(path: Path | None, *, what: str) -> Iterator[None]:
+def _translate_load_errors(path: Path | None, *, description: str) -> Iterator[None]:
     """Convert errors from loading a certificate or key file to ConfigError."""
     try:
         yield
     except (OSError, ValueError) as error:
         raise ConfigError(
-            f"cannot load the {what}: {getattr(error, 'strerror', None) or error}",
+            f"cannot load the {description}: {getattr(error, 'strerror', None) or error}",
             subject=str(path or "system CA bundle"),
-            next_step=_look_at(path) if path else "Specify the CA that signed etcd's certificates with --cacert FILE.",
+            next_step=_inspect_hint(path)
+            if path
+            else "Specify the CA that signed etcd's certificates with --cacert FILE.",
         ) from error
 
 
-def _look_at(path: Path) -> str:
+def _inspect_hint(path: Path) -> str:
     return openssl_hint("Inspect the file", path, "x509 -noout -subject -dates")
 
 
 def openssl_hint(instruction: str, path: Path, arguments: str) -> str:
     """Return a hint with the command that runs openssl on a local file, a key of a Secret, or a file on a node."""
     file = str(path)
-    if isinstance(path, HeldFile):
-        if command := printed_by(file):
+    if isinstance(path, InMemoryFile):
+        if command := print_key_command(file):
             return hint(f"{instruction}:", ShellCommand(f"{command} | openssl {arguments}"))
         node, _, file = file.partition(":")
         instruction += f" on {node}"
@@ -421,7 +425,7 @@ def openssl_hint(instruction: str, path: Path, arguments: str) -> str:
 
 
 @lru_cache(maxsize=16)
-def _private_key(pem: bytes, path: Path) -> PrivateKeyTypes:
+def _parse_private_key(pem: bytes, path: Path) -> PrivateKeyTypes:
     """Parse a PEM private key.
 
     The result is cached, because every connection rereads the file and validating an RSA key takes 50 to 130 ms.

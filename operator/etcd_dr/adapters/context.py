@@ -13,19 +13,19 @@ from contextlib import contextmanager, suppress
 from datetime import UTC, datetime
 from typing import Any, Literal, TextIO
 
-from etcd_dr.domain.clock_skew import MOST_SKEW
+from etcd_dr.domain.clock_skew import MAX_CLOCK_SKEW
 from etcd_dr.errors import Cancelled
 from etcd_dr.ports.context import Cancellation, Clock, EventSink, Level
 
-_STEP_SECONDS = 1.0  # smaller clock adjustments take effect immediately
-_LASTING_SECONDS = 60.0
+_MIN_CLOCK_STEP_SECONDS = 1.0  # smaller clock adjustments take effect immediately
+_CLOCK_SETTLE_SECONDS = 60.0
 # mallopt parameters from malloc.h.
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 _M_ARENA_MAX = -8
 _MIB = 1 << 20
 LogFormat = Literal["json", "text"]
-_RANKS: dict[Level, int] = {"debug": 10, "info": 20, "warning": 30, "error": 40}
+_LEVEL_RANKS: dict[Level, int] = {"debug": 10, "info": 20, "warning": 30, "error": 40}
 
 
 class SystemClock:
@@ -51,21 +51,21 @@ class ServiceClock(SystemClock):
     """
 
     def __init__(self, machine: Clock | None = None, *, steady: Callable[[], float] = steady_seconds) -> None:
-        self._machine = machine or SystemClock()
+        self._wall_clock = machine or SystemClock()
         self._steady = steady
         self._mutex = threading.Lock()
-        self._offset = self._machine.now().timestamp() - steady()
+        self._offset = self._wall_clock.now().timestamp() - steady()
         self._stepped_at: float | None = None
 
     def now(self) -> datetime:
         with self._mutex:
             steady = self._steady()
-            offset = self._machine.now().timestamp() - steady
+            offset = self._wall_clock.now().timestamp() - steady
             step = abs(offset - self._offset)
-            if _STEP_SECONDS <= step <= MOST_SKEW.total_seconds():
+            if _MIN_CLOCK_STEP_SECONDS <= step <= MAX_CLOCK_SKEW.total_seconds():
                 if self._stepped_at is None:
                     self._stepped_at = steady
-                if steady - self._stepped_at < _LASTING_SECONDS:
+                if steady - self._stepped_at < _CLOCK_SETTLE_SECONDS:
                     return datetime.fromtimestamp(steady + self._offset, UTC)
             self._offset = offset
             self._stepped_at = None
@@ -90,7 +90,7 @@ class CancellationSwitch:
         self._reason = ""
         self._callbacks: dict[int, Callable[[], object]] = {}
         self._mutex = threading.RLock()
-        self._next_number = 0
+        self._next_callback_id = 0
 
     @property
     def is_cancelled(self) -> bool:
@@ -105,33 +105,33 @@ class CancellationSwitch:
         if self._reason:
             return
         self._reason = reason or "cancelled"
-        threading.Thread(target=self._call_all, name="cancel", daemon=True).start()
+        threading.Thread(target=self._run_callbacks, name="cancel", daemon=True).start()
 
     @contextmanager
     def on_cancel(self, callback: Callable[[], object]) -> Iterator[None]:
         with self._mutex:
-            callback_id = self._next_number
-            self._next_number += 1
+            callback_id = self._next_callback_id
+            self._next_callback_id += 1
             self._callbacks[callback_id] = callback
         if self.is_cancelled:
-            threading.Thread(target=self._call, args=(callback_id,), name="cancel", daemon=True).start()
+            threading.Thread(target=self._run_callback, args=(callback_id,), name="cancel", daemon=True).start()
         try:
             yield
         finally:
             with self._mutex:
                 self._callbacks.pop(callback_id, None)
 
-    def _call_all(self) -> None:
+    def _run_callbacks(self) -> None:
         for callback_id in list(self._callbacks):
             try:
-                threading.Thread(target=self._call, args=(callback_id,), name="cancel", daemon=True).start()
+                threading.Thread(target=self._run_callback, args=(callback_id,), name="cancel", daemon=True).start()
             except RuntimeError:  # no more threads can be started
-                self._call(callback_id)
+                self._run_callback(callback_id)
 
-    def _call(self, number: int) -> None:
+    def _run_callback(self, callback_id: int) -> None:
         """Run a callback unless another thread has already run or unregistered it."""
         with self._mutex:
-            callback = self._callbacks.pop(number, None)
+            callback = self._callbacks.pop(callback_id, None)
         if callback is not None:
             callback()
 
@@ -153,7 +153,7 @@ class CancellablePause:
             )
 
 
-def steady_allocator() -> None:
+def configure_allocator() -> None:
     """Limit the amount of freed memory that glibc retains. Call this before starting any threads.
 
     glibc returns a large block to the system only if it was allocated with mmap. After the first such block is freed,
@@ -182,18 +182,18 @@ class EventLog:
     # matches the configuration key
     def __init__(self, stream: TextIO, *, level: Level, format: LogFormat, clock: Clock) -> None:  # noqa: A002
         self._stream = stream
-        self._rank = _RANKS[level]
+        self._min_rank = _LEVEL_RANKS[level]
         self._format = format
         self._clock = clock
         self._lock = threading.Lock()
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | int | float | bool | None) -> None:
         """Write an event if its level is at least the configured log level."""
-        if _RANKS[level] < self._rank:
+        if _LEVEL_RANKS[level] < self._min_rank:
             return
         timestamp = self._clock.now().astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         line = {"timestamp": timestamp, "level": level, "event": event, **fields}
-        text = _as_text(line) if self._format == "text" else json.dumps(line, ensure_ascii=False, default=repr)
+        text = _format_text_line(line) if self._format == "text" else json.dumps(line, ensure_ascii=False, default=repr)
         with self._lock, suppress(OSError, ValueError):
             self._stream.write(f"{text}\n")
             self._stream.flush()
@@ -205,24 +205,24 @@ class NoEvents:
     def emit(self, event: str, *, level: Level = "info", **fields: str | int | float | bool | None) -> None: ...
 
 
-class EventsBesideAnswer:
+class FilteredEventSink:
     """An `EventSink` wrapper that drops events whose information is already in the command's output."""
 
-    def __init__(self, events: EventSink, *, said_in_answer: frozenset[str]) -> None:
+    def __init__(self, events: EventSink, *, suppressed_events: frozenset[str]) -> None:
         self._events = events
-        self._said_in_answer = said_in_answer
+        self._suppressed_events = suppressed_events
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | int | float | bool | None) -> None:
-        if event not in self._said_in_answer:
+        if event not in self._suppressed_events:
             self._events.emit(event, level=level, **fields)
 
 
-def _as_text(line: dict[str, Any]) -> str:
+def _format_text_line(line: dict[str, Any]) -> str:
     head = f"{line.pop('timestamp')} {line.pop('level'):<7} {line.pop('event')}"
-    return " ".join([head, *(f"{key}={_word(value)}" for key, value in line.items())])
+    return " ".join([head, *(f"{key}={_format_value(value)}" for key, value in line.items())])
 
 
-def _word(value: object) -> str:
+def _format_value(value: object) -> str:
     """Format a log value, escaping control characters and adding quotes if it is empty or contains spaces."""
     text = "" if value is None else str(value)
     safe = "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)

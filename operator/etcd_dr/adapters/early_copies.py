@@ -19,28 +19,28 @@ from threading import Event
 
 from etcd_dr.adapters.local_files import write_all
 from etcd_dr.linux import copy_file_range
-from etcd_dr.ports.machine import FileSink, PartFile
+from etcd_dr.ports.files import FileSink, PartialFile
 
-_FLUSHED_AT_ONCE = 32 << 20
-_COMPARED_AT_ONCE = 256 << 10
-_LOOK_EVERY_SECONDS = 0.1
+_FLUSH_CHUNK_BYTES = 32 << 20
+_COMPARE_BLOCK_BYTES = 256 << 10
+_POLL_SECONDS = 0.1
 
 
 @dataclass(frozen=True, slots=True)
-class _FollowedFiles:
+class _NotifyingFileSink:
     """A `FileSink` wrapper that calls `follow` with the temporary path of each new file."""
 
     files: FileSink
     follow: Callable[[Path], None]
 
-    def begin_file(self, destination: Path, *, overwrite: bool, expected_bytes: int = 0) -> PartFile:
+    def begin_file(self, destination: Path, *, overwrite: bool, expected_bytes: int = 0) -> PartialFile:
         part = self.files.begin_file(destination, overwrite=overwrite, expected_bytes=expected_bytes)
         self.follow(part.path)
         return part
 
 
 @contextmanager
-def copied_early(files: FileSink, copies: Sequence[Path]) -> Iterator[FileSink]:
+def copy_while_writing(files: FileSink, copies: Sequence[Path]) -> Iterator[FileSink]:
     """Yield a sink for one file. Background threads copy the growing file to `copies` until the context exits."""
     stop = Event()
     with ThreadPoolExecutor(max(1, len(copies)), thread_name_prefix="copy") as pool:
@@ -48,23 +48,23 @@ def copied_early(files: FileSink, copies: Sequence[Path]) -> Iterator[FileSink]:
         def follow(file: Path) -> None:
             for copy in copies:
                 with suppress(OSError):
-                    pool.submit(_follow, os.open(file, os.O_RDONLY | os.O_CLOEXEC), copy, stop)
+                    pool.submit(_copy_growing_file, os.open(file, os.O_RDONLY | os.O_CLOEXEC), copy, stop)
 
         try:
-            yield _FollowedFiles(files, follow)
+            yield _NotifyingFileSink(files, follow)
         finally:
             stop.set()
 
 
-def _follow(source: int, copy: Path, stop: Event) -> None:
+def _copy_growing_file(source: int, copy: Path, stop: Event) -> None:
     """Copy and flush a growing file, then close `source`. One last chunk is copied after `stop` is set."""
     try:
         with os.fdopen(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600), "wb") as target:
             is_last = False
             copied_bytes = 0
             while not is_last:
-                is_last = stop.wait(0 if copied_bytes == _FLUSHED_AT_ONCE else _LOOK_EVERY_SECONDS)
-                if copied_bytes := copy_file_range(source, target.fileno(), _FLUSHED_AT_ONCE):
+                is_last = stop.wait(0 if copied_bytes == _FLUSH_CHUNK_BYTES else _POLL_SECONDS)
+                if copied_bytes := copy_file_range(source, target.fileno(), _FLUSH_CHUNK_BYTES):
                     os.fdatasync(target.fileno())
     except OSError:
         copy.unlink(missing_ok=True)
@@ -79,7 +79,7 @@ def finish_copy(file: Path, copy: Path, *, check: Callable[[], object]) -> None:
     """
     with file.open("rb") as source, copy.open("r+b", buffering=0) as target:
         offset = 0
-        while block := source.read(_COMPARED_AT_ONCE):
+        while block := source.read(_COMPARE_BLOCK_BYTES):
             if os.pread(target.fileno(), len(block), offset) != block:
                 target.seek(offset)
                 write_all(target.fileno(), block)

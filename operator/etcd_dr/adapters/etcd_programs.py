@@ -9,15 +9,15 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from etcd_dr.domain.etcd_version import EtcdVersion, choose_version, get_programs, plain_environment
+from etcd_dr.domain.etcd_version import EtcdVersion, choose_version, install_etcd_hint, without_etcd_variables
 from etcd_dr.errors import (
     ToolMissing,
 )
 from etcd_dr.ports.programs import EtcdProgram, ProgramName
 
-_ASKING_SECONDS = 30.0
+_VERSION_TIMEOUT_SECONDS = 30.0
 _VERSION_LINE = re.compile(r"^\w+ version: *(\S+)", re.IGNORECASE)
-_ARGUMENT: Mapping[ProgramName, str] = {"etcd": "--version", "etcdctl": "version", "etcdutl": "version"}
+_VERSION_ARGUMENTS: Mapping[ProgramName, str] = {"etcd": "--version", "etcdctl": "version", "etcdutl": "version"}
 
 
 class InstalledPrograms:
@@ -31,23 +31,23 @@ class InstalledPrograms:
     def __init__(self, directories: Sequence[Path], *, search_path: str = "") -> None:
         self._directories = tuple(directories)
         self._search_path = tuple(path for path in map(Path, search_path.split(os.pathsep)) if path.is_absolute())
-        self._known: dict[tuple[Path, int, int, int], EtcdVersion | None] = {}
+        self._version_cache: dict[tuple[Path, int, int, int], EtcdVersion | None] = {}
 
     @property
-    def places(self) -> Sequence[str]:
+    def search_locations(self) -> Sequence[str]:
         directories = [str(directory) for directory in self._directories]
         return (*directories, "PATH") if self._search_path else tuple(directories)
 
     def find(self, name: ProgramName) -> tuple[EtcdProgram, ...]:
         programs: dict[EtcdVersion, EtcdProgram] = {}
-        for directory in self._searched():
+        for directory in self._search_directories():
             path = directory / name
             version = self._version_of(name, path)
             if version is not None:
                 programs.setdefault(version, EtcdProgram(name, path, version))
         return tuple(programs[version] for version in sorted(programs))
 
-    def _searched(self) -> Iterator[Path]:
+    def _search_directories(self) -> Iterator[Path]:
         for directory in self._directories:
             yield directory
             with contextlib.suppress(OSError):  # the directory may be inaccessible, such as root's home
@@ -60,9 +60,9 @@ class InstalledPrograms:
             if not os.access(path, os.X_OK):
                 return None
             key = (path, file_stat.st_ino, file_stat.st_ctime_ns, file_stat.st_size)  # tar restores mtime, so use ctime
-            if key not in self._known:
-                self._known[key] = EtcdVersion.parse(_reported_version(path, _ARGUMENT[name]))
-            return self._known[key]
+            if key not in self._version_cache:
+                self._version_cache[key] = EtcdVersion.parse(_reported_version(path, _VERSION_ARGUMENTS[name]))
+            return self._version_cache[key]
         except (OSError, subprocess.TimeoutExpired):
             return None  # not cached, because a timeout or a failed fork may be temporary
 
@@ -79,9 +79,9 @@ def _reported_version(path: Path, argument: str) -> str:
             capture_output=True,
             text=True,
             errors="replace",
-            timeout=_ASKING_SECONDS,
+            timeout=_VERSION_TIMEOUT_SECONDS,
             check=True,
-            env=plain_environment(os.environ),
+            env=without_etcd_variables(os.environ),
         )
     except subprocess.CalledProcessError:
         return ""
@@ -89,7 +89,7 @@ def _reported_version(path: Path, argument: str) -> str:
     return match[1] if match else ""
 
 
-def named_directories(environ: Mapping[str, str]) -> list[Path]:
+def tool_directories_from_environment(environ: Mapping[str, str]) -> list[Path]:
     """Return the directories set in `ETCD_DR_TEST_ETCD_DIRS` and `ETCD_DR_TOOLS_DIR`, in that order."""
     names = [*environ.get("ETCD_DR_TEST_ETCD_DIRS", "").split(os.pathsep), environ.get("ETCD_DR_TOOLS_DIR", "")]
     return [Path(name) for name in names if name]
@@ -100,7 +100,7 @@ def choose_program(
     server: EtcdVersion | None,
     *,
     name: ProgramName,
-    places: Sequence[str],
+    search_locations: Sequence[str],
     must_bump: bool = False,
 ) -> EtcdProgram:
     """Return the newest binary that is compatible with the server version.
@@ -114,10 +114,10 @@ def choose_program(
     minor_version = f" {server.major}.{server.minor}" if server else ""
     requirement = " with support for --bump-revision (3.4.27+, 3.5.10+, or 3.6 and later)" if must_bump else ""
     available_versions = ", ".join(map(str, sorted(programs))) or "none"
-    searched = ", ".join(places) or "nowhere"
+    searched = ", ".join(search_locations) or "nowhere"
     raise ToolMissing(
         f"cannot find {name}{minor_version}{requirement} (versions found: {available_versions}; searched: {searched})",
         subject=name,
-        next_step=get_programs(server),
+        next_step=install_etcd_hint(server),
         context={"found": available_versions, "looked_in": searched, "server": str(server) if server else None},
     )

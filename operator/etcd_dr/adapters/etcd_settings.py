@@ -28,9 +28,9 @@ from typing import Any, ClassVar
 
 import yaml
 
-from etcd_dr.domain.nodes.distributions import Server, server_with
-from etcd_dr.domain.nodes.etcd import ConfigFault, Launch, WrittenSettings, parse_flags
-from etcd_dr.domain.yaml_text import yaml_text
+from etcd_dr.domain.nodes.distributions import DistributionServer, server_from_path
+from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig, SettingsBySource, parse_flags
+from etcd_dr.domain.yaml_text import dump_yaml
 
 # Prints a status line for the file $1, followed by its contents. A file under an inaccessible directory is reported as
 # `denied`, not `missing`. Renamed data directories are also searched, because a recovery started by an older release
@@ -62,22 +62,28 @@ _PROBLEMS = {
     "directory": "is a directory",
     "other": "is not a regular file",
 }
-_SECTIONS = {"client-transport-security": "", "peer-transport-security": "peer-"}
-_CHANGED = (
+_TLS_SECTION_PREFIXES = {"client-transport-security": "", "peer-transport-security": "peer-"}
+_MODIFIED_HEADER = (
     "# Modified by etcd-dr so that this member can join the cluster. The original file is in the same directory.\n"
 )
-_LEGACY_CHANGED = "# Changed by etcd-dr, so that this member could join. The file as it was lies beside it.\n"
+_LEGACY_MODIFIED_HEADER = "# Changed by etcd-dr, so that this member could join. The file as it was lies beside it.\n"
 """The header that earlier releases wrote. A resumed recovery must reproduce their file byte for byte."""
 _TAB_AFTER_NAME = re.compile(r"^([^\s#:]+:)[ ]*\t[ \t]*", re.MULTILINE)
 _CONFIG_FILE = "config-file"
-_FORCE = "force-new-cluster"
+_FORCE_NEW_CLUSTER = "force-new-cluster"
 # Matches a script line that runs etcd directly with "$@", which also passes on the environment.
-_PASSES_ON = re.compile(r'^\s*(exec\s+)?[^\s=]*etcd[^\s/=]*\s+(\S.*\s)?"\$@"\s*$', re.MULTILINE)
-_FIRST_DAY = {"discovery": "", "discovery-srv": "", "discovery-token": "", "discovery-endpoints": "", "proxy": "off"}
+_FORWARDS_ARGUMENTS = re.compile(r'^\s*(exec\s+)?[^\s=]*etcd[^\s/=]*\s+(\S.*\s)?"\$@"\s*$', re.MULTILINE)
+_DISABLED_BOOTSTRAP_SETTINGS = {
+    "discovery": "",
+    "discovery-srv": "",
+    "discovery-token": "",
+    "discovery-endpoints": "",
+    "proxy": "off",
+}
 """The bootstrap settings that prevent a new member from joining, mapped to the values that disable them."""
 # The values that Go's strconv.ParseBool accepts.
-_YES = ("1", "t", "T", "true", "TRUE", "True")
-_NO = ("0", "f", "F", "false", "FALSE", "False")
+_TRUE_VALUES = ("1", "t", "T", "true", "TRUE", "True")
+_FALSE_VALUES = ("0", "f", "F", "false", "FALSE", "False")
 _DEFAULT_CLIENT_URL = "http://localhost:2379"
 _DEFAULT_PEER_URL = "http://localhost:2380"
 # Defaults shared by etcd 3.4 to 3.7 (embed/config.go, NewConfig). Other settings have no default common to all
@@ -97,7 +103,7 @@ _DEFAULTS = {
     "auto-compaction-mode": "periodic",
     "auto-compaction-retention": "0",
     "listen-metrics-urls": "",
-    _FORCE: "false",
+    _FORCE_NEW_CLUSTER: "false",
     "cert-file": "",
     "key-file": "",
     "trusted-ca-file": "",
@@ -111,7 +117,7 @@ _DEFAULTS = {
 }
 
 
-class _Loader(yaml.SafeLoader):
+class _GoYamlLoader(yaml.SafeLoader):
     """A YAML loader that resolves unquoted scalars like Go's yaml.v2."""
 
     bool_values: ClassVar[dict[str, bool]] = {**yaml.SafeLoader.bool_values, "y": True, "n": False}
@@ -122,33 +128,34 @@ class _Loader(yaml.SafeLoader):
         return self.construct_yaml_float(node) if node.tag.endswith("float") else self.construct_yaml_int(node)
 
 
-_Loader.add_implicit_resolver("tag:yaml.org,2002:bool", re.compile("^[yYnN]$"), list("yYnN"))
+_GoYamlLoader.add_implicit_resolver("tag:yaml.org,2002:bool", re.compile("^[yYnN]$"), list("yYnN"))
 for _kind in ("int", "float"):
-    _Loader.add_constructor(f"tag:yaml.org,2002:{_kind}", _Loader.construct_number)
+    _GoYamlLoader.add_constructor(f"tag:yaml.org,2002:{_kind}", _GoYamlLoader.construct_number)
 
 
 @dataclass(frozen=True, slots=True)
-class ConfigFile:
+class EtcdConfigFile:
     """The result of reading etcd's --config-file. If `fault` is set, the settings are unknown."""
 
     path: str
     text: str = ""
     settings: Mapping[str, str] | None = None
-    fault: ConfigFault | None = None
+    fault: ConfigFileFault | None = None
 
     @classmethod
-    def told(cls, path: str, answer: bytes) -> ConfigFile:
+    def from_script_output(cls, path: str, output: bytes) -> EtcdConfigFile:
         """Parse the output of the `READ_CONFIG` script. Empty output means that the file could not be read."""
-        status_line, _, text = answer.partition(b"\n")
+        status_line, _, text = output.partition(b"\n")
         if status_line.strip() == b"text":
             return cls.parse(path, text)
         status = status_line.decode(errors="replace").strip()
         return cls(
-            path, fault=ConfigFault(path, _PROBLEMS.get(status, "could not be read"), is_missing=status == "missing")
+            path,
+            fault=ConfigFileFault(path, _PROBLEMS.get(status, "could not be read"), is_missing=status == "missing"),
         )
 
     @classmethod
-    def parse(cls, path: str, text: bytes) -> ConfigFile:
+    def parse(cls, path: str, text: bytes) -> EtcdConfigFile:
         """Parse the file contents into settings keyed by flag name. Parse errors are reported in `fault`."""
         decoded = text.decode(errors="replace")
         try:
@@ -156,16 +163,18 @@ class ConfigFile:
         except yaml.MarkedYAMLError as error:
             line = error.problem_mark.line + 1 if error.problem_mark else 1
             return cls(
-                path, decoded, fault=ConfigFault(path, f"has invalid YAML at line {line}: {error.problem}", line=line)
+                path,
+                decoded,
+                fault=ConfigFileFault(path, f"has invalid YAML at line {line}: {error.problem}", line=line),
             )
         except (yaml.YAMLError, UnicodeDecodeError):
-            return cls(path, decoded, fault=ConfigFault(path, "is not a text file"))
+            return cls(path, decoded, fault=ConfigFileFault(path, "is not a text file"))
         if document is not None and not isinstance(document, dict):
-            return cls(path, decoded, fault=ConfigFault(path, "is not a YAML mapping of settings (NAME: VALUE)"))
-        return cls(path, decoded, dict(_settings(document or {})))
+            return cls(path, decoded, fault=ConfigFileFault(path, "is not a YAML mapping of settings (NAME: VALUE)"))
+        return cls(path, decoded, dict(_flatten_settings(document or {})))
 
 
-def settings_in(text: str) -> Mapping[str, object]:
+def parse_distribution_config(text: str) -> Mapping[str, object]:
     """Parse a Kubernetes distribution's YAML configuration, or return an empty mapping if it is invalid."""
     try:
         document = yaml.safe_load(text)
@@ -177,29 +186,29 @@ def settings_in(text: str) -> Mapping[str, object]:
 def _load(text: bytes) -> Any:
     has_no_tabs = b"\t" not in text
     normalized = text if has_no_tabs else _TAB_AFTER_NAME.sub(r"\1 ", text.decode(errors="replace"))
-    return next(yaml.load_all(normalized, _Loader), None)
+    return next(yaml.load_all(normalized, _GoYamlLoader), None)
 
 
-def _settings(document: Mapping[object, object], prefix: str = "") -> Mapping[str, str]:
+def _flatten_settings(document: Mapping[object, object], prefix: str = "") -> Mapping[str, str]:
     settings: dict[str, str] = {}
     for key, value in document.items():
         name = str(key).lower()
         if isinstance(value, dict):
-            if name in _SECTIONS:
-                settings |= _settings(value, _SECTIONS[name])
+            if name in _TLS_SECTION_PREFIXES:
+                settings |= _flatten_settings(value, _TLS_SECTION_PREFIXES[name])
         elif value is not None:
-            settings[f"{prefix}{name}"] = _as_flag(value)
+            settings[f"{prefix}{name}"] = _format_flag_value(value)
     return settings
 
 
-def _as_flag(value: object) -> str:
+def _format_flag_value(value: object) -> str:
     if isinstance(value, list):
         return ",".join(map(str, value))
     return str(value).lower() if isinstance(value, bool) else str(value)
 
 
 @dataclass(frozen=True, slots=True)
-class Joining:
+class JoinSettings:
     """The additional flags and environment overrides that make etcd join an existing cluster."""
 
     flags: tuple[str, ...]
@@ -219,9 +228,9 @@ class EtcdSettings:
 
     arguments: Sequence[str]
     environment: Mapping[str, str]
-    hidden: str = ""
-    config: ConfigFile | None = None
-    server: Server | None = None
+    uncertainty: str = ""
+    config: EtcdConfigFile | None = None
+    server: DistributionServer | None = None
 
     @property
     def flags(self) -> dict[str, str]:
@@ -230,40 +239,40 @@ class EtcdSettings:
     @property
     def config_file(self) -> str:
         """The --config-file path as etcd sees it, or an empty string if it is not set."""
-        return self.flags.get(_CONFIG_FILE) or self.environment.get(variable(_CONFIG_FILE)) or ""
+        return self.flags.get(_CONFIG_FILE) or self.environment.get(variable_name(_CONFIG_FILE)) or ""
 
     @property
-    def _in_config(self) -> Mapping[str, str] | None:
+    def _file_settings(self) -> Mapping[str, str] | None:
         return self.config.settings if self.config is not None else None
 
     @property
-    def config_fault(self) -> ConfigFault | None:
+    def config_fault(self) -> ConfigFileFault | None:
         return self.config.fault if self.config is not None else None
 
     @property
     def knows_data_dir(self) -> bool:
         """Whether the data directory is set explicitly or is certain to be the default."""
-        if self.config_file and self._in_config is None:
+        if self.config_file and self._file_settings is None:
             return False
-        return self.get("data-dir") is not None or not self.hidden
+        return self.get("data-dir") is not None or not self.uncertainty
 
     @property
-    def why_unknown(self) -> str:
+    def unknown_reason(self) -> str:
         """The reason why the data directory cannot be determined."""
         if fault := self.config_fault:
             return f"etcd is started with --config-file {fault.path}, which {fault.problem}"
-        return self.hidden or f"etcd's settings are in {self.config_file}, which could not be read"
+        return self.uncertainty or f"etcd's settings are in {self.config_file}, which could not be read"
 
     @property
     def ignored(self) -> tuple[str, ...]:
         """Descriptions of the flags and variables that --config-file overrides with a different value."""
-        if self._in_config is None:
+        if self._file_settings is None:
             return ()
         descriptions = []
-        for name, value in self._outside().items():
-            effective = self._in_config.get(name, self._default(name))
-            if name != _CONFIG_FILE and effective is not None and not _is_same(value, effective):
-                display_name = f"--{name}" if name in self.flags else variable(name)
+        for name, value in self._flags_and_variables().items():
+            effective = self._file_settings.get(name, self._default(name))
+            if name != _CONFIG_FILE and effective is not None and not _are_equivalent(value, effective):
+                display_name = f"--{name}" if name in self.flags else variable_name(name)
                 descriptions.append(f"{display_name}={value} (effective value: {effective or 'empty'})")
         return tuple(descriptions)
 
@@ -276,12 +285,12 @@ class EtcdSettings:
 
     def get(self, name: str) -> str | None:
         """Return the value of a setting, or None if it is unset and etcd's default applies."""
-        if self._in_config is not None:
-            return self._in_config.get(name)
+        if self._file_settings is not None:
+            return self._file_settings.get(name)
         value = self.flags.get(name)
-        return value if value is not None else self.environment.get(variable(name)) or None
+        return value if value is not None else self.environment.get(variable_name(name)) or None
 
-    def _outside(self) -> dict[str, str]:
+    def _flags_and_variables(self) -> dict[str, str]:
         return self._variables() | self.flags
 
     def _variables(self) -> dict[str, str]:
@@ -298,38 +307,40 @@ class EtcdSettings:
             return f"{member_name}.etcd"
         if name == "initial-cluster":
             urls = self.get("initial-advertise-peer-urls") or _DEFAULT_PEER_URL
-            return ",".join(f"{member_name}={url}" for url in _urls(urls))
+            return ",".join(f"{member_name}={url}" for url in _split_list(urls))
         return _DEFAULTS.get(name)
 
     def launch(
         self, *, data_dir: str | None = None, wal_dir: str | None = None, files: Mapping[str, str] | None = None
-    ) -> Launch:
+    ) -> LaunchConfig:
         """Convert the settings to a startup configuration.
 
         Pass `data_dir` and `wal_dir` if the host paths differ from the paths that etcd sees. `files` maps the paths of
         the files that define the settings to their contents, in increasing order of precedence.
         """
         name = self.get("name") or "default"
-        in_config = self._in_config
+        in_config = self._file_settings
         data_dir = data_dir or self.get("data-dir") or f"{name}.etcd"
         path = self.config.path if self.config is not None else ""
         force_location, force_file = self._locate_force_flag(files or {})
-        return Launch(
+        return LaunchConfig(
             member_name=name,
             data_dir=data_dir,
-            server=self.server or server_with(data_dir),
-            peer_urls=_urls(self.get("initial-advertise-peer-urls") or _DEFAULT_PEER_URL),
-            client_urls=_urls(self.get("advertise-client-urls") or _DEFAULT_CLIENT_URL),
+            server=self.server or server_from_path(data_dir),
+            peer_urls=_split_list(self.get("initial-advertise-peer-urls") or _DEFAULT_PEER_URL),
+            client_urls=_split_list(self.get("advertise-client-urls") or _DEFAULT_CLIENT_URL),
             wal_dir=wal_dir or self.get("wal-dir"),
             problem=self.problem,
             config_file=path,
             forces_new_cluster=force_location,
             force_flag_file=force_file,
-            peer_listeners=_urls(self.get("listen-peer-urls") or _DEFAULT_PEER_URL),
-            settings=self._outside() if in_config is None else {_CONFIG_FILE: path, **in_config},
-            written=WrittenSettings(self.flags, self._variables() if in_config is None else {}, in_config or {}),
+            peer_listeners=_split_list(self.get("listen-peer-urls") or _DEFAULT_PEER_URL),
+            settings=self._flags_and_variables() if in_config is None else {_CONFIG_FILE: path, **in_config},
+            settings_by_source=SettingsBySource(
+                self.flags, self._variables() if in_config is None else {}, in_config or {}
+            ),
             ignored=self.ignored,
-            hidden=self.hidden,
+            uncertainty=self.uncertainty,
         )
 
     @property
@@ -341,7 +352,7 @@ class EtcdSettings:
                 "--discovery-endpoints cannot be overridden and must be removed from etcd's flags (it is only used "
                 "for the initial bootstrap)"
             )
-        return self.hidden
+        return self.uncertainty
 
     def _locate_force_flag(self, files: Mapping[str, str]) -> tuple[str, str]:
         """Return a description of where --force-new-cluster is set, and the path of the file if it is known.
@@ -349,15 +360,15 @@ class EtcdSettings:
         Both are empty if the flag is not set.
         """
         # After a cluster reset, k3s leaves the flag in the file until its next start.
-        if self.get(_FORCE) not in _YES or self.server is not None:
+        if self.get(_FORCE_NEW_CLUSTER) not in _TRUE_VALUES or self.server is not None:
             return "", ""
-        location = place_of(_FORCE, files)
+        location = locate_setting(_FORCE_NEW_CLUSTER, files)
         if location is None:
             return "etcd's flags or environment variables", ""
         path, line = location
         return f"{path}, line {line}", path
 
-    def joining(self, members: Mapping[str, Sequence[str]]) -> Joining:
+    def join_settings(self, members: Mapping[str, Sequence[str]]) -> JoinSettings:
         """Return the flags and variables that make an etcd without a --config-file join a cluster.
 
         `members` maps member names to peer URLs, and includes the joining member.
@@ -366,14 +377,16 @@ class EtcdSettings:
         environment: dict[str, str] = {}
         overrides = settings_to_join(members)
         overrides |= {
-            name: disabled for name, disabled in _FIRST_DAY.items() if self.get(name) not in (None, "", disabled)
+            name: disabled
+            for name, disabled in _DISABLED_BOOTSTRAP_SETTINGS.items()
+            if self.get(name) not in (None, "", disabled)
         }
         for name, value in overrides.items():
-            if name not in self.flags and variable(name) in self.environment:
-                environment[variable(name)] = value
+            if name not in self.flags and variable_name(name) in self.environment:
+                environment[variable_name(name)] = value
             else:
                 flags.append(f"--{name}={value}")
-        return Joining(tuple(flags), environment)
+        return JoinSettings(tuple(flags), environment)
 
 
 def settings_to_join(members: Mapping[str, Sequence[str]]) -> dict[str, str]:
@@ -385,25 +398,25 @@ def settings_to_join(members: Mapping[str, Sequence[str]]) -> dict[str, str]:
 def config_to_join(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
     """Return a copy of a configuration file with its bootstrap settings replaced. Comments are not preserved."""
     settings = settings_to_join(members)
-    replaced = {*settings, *_FIRST_DAY}
+    replaced = {*settings, *_DISABLED_BOOTSTRAP_SETTINGS}
     document = {name: value for name, value in (_load(text) or {}).items() if str(name).lower() not in replaced}
-    header = _LEGACY_CHANGED if text.startswith(_LEGACY_CHANGED.encode()) else _CHANGED
-    return f"{header}{yaml_text({**document, **settings})}".encode()
+    header = _LEGACY_MODIFIED_HEADER if text.startswith(_LEGACY_MODIFIED_HEADER.encode()) else _MODIFIED_HEADER
+    return f"{header}{dump_yaml({**document, **settings})}".encode()
 
 
-def hidden_by(program: str, script: bytes) -> str:
+def wrapper_problem(program: str, script: bytes) -> str:
     """Return a warning if a wrapper script may not forward its settings to etcd, or an empty string otherwise.
 
     For example, a wrapper that starts a container or resets the environment would ignore any overrides.
     """
-    if not script or _PASSES_ON.search(script.decode(errors="replace").replace("\\\n", " ")):
+    if not script or _FORWARDS_ARGUMENTS.search(script.decode(errors="replace").replace("\\\n", " ")):
         return ""
     return f"{program} is a wrapper script that may not pass flags and environment variables on to etcd"
 
 
-def place_of(name: str, files: Mapping[str, str]) -> tuple[str, int] | None:
+def locate_setting(name: str, files: Mapping[str, str]) -> tuple[str, int] | None:
     """Return the path and number of the last line that sets a flag, its variable or its key, or None."""
-    pattern = re.compile(rf"(?<![\w-])-{{0,2}}{re.escape(name)}(?![\w-])|(?<!\w){variable(name)}(?!\w)")
+    pattern = re.compile(rf"(?<![\w-])-{{0,2}}{re.escape(name)}(?![\w-])|(?<!\w){variable_name(name)}(?!\w)")
     for path, text in reversed(list(files.items())):
         for number, line in reversed(list(enumerate(text.splitlines(), start=1))):
             if pattern.search(line) and not line.lstrip().startswith(("#", ";")):
@@ -411,17 +424,17 @@ def place_of(name: str, files: Mapping[str, str]) -> tuple[str, int] | None:
     return None
 
 
-def variable(flag: str) -> str:
+def variable_name(flag: str) -> str:
     """Return the name of the environment variable that corresponds to an etcd flag."""
     return "ETCD_" + flag.upper().replace("-", "_")
 
 
-def _is_same(left: str, right: str) -> bool:
+def _are_equivalent(left: str, right: str) -> bool:
     """Return whether two setting values are equivalent, ignoring list order and the spelling of booleans."""
-    if left in _YES or right in _YES:
-        return left in _YES and right in _YES
-    return set(_urls(left)) == set(_urls(right)) or {left, right} <= set(_NO)
+    if left in _TRUE_VALUES or right in _TRUE_VALUES:
+        return left in _TRUE_VALUES and right in _TRUE_VALUES
+    return set(_split_list(left)) == set(_split_list(right)) or {left, right} <= set(_FALSE_VALUES)
 
 
-def _urls(text: str) -> tuple[str, ...]:
+def _split_list(text: str) -> tuple[str, ...]:
     return tuple(url.strip() for url in text.split(",") if url.strip())

@@ -29,22 +29,22 @@ from etcd_dr.errors import EtcdDrError, StoreError, StoreUnreachable, Unsupporte
 from etcd_dr.ports.object_store import Download
 
 FORMAT = 1
-FETCHED = "db"
+SNAPSHOT_FILE_NAME = "db"
 """The file name of the decoded snapshot. The file appears only after all other output is complete."""
-CHECKSUMS = "checksums"
+CHECKSUMS_FILE_NAME = "checksums"
 """The name of the file that lists the checksum of each snapshot block, one per line."""
 BLOCK_BYTES = 64 << 10
 _READ_BYTES = 1 << 20
-_CONNECT_SECONDS = 5.0
-_SILENCE_SECONDS = 30.0
-_TRIES_WITHOUT_PROGRESS = 3
+_CONNECT_TIMEOUT_SECONDS = 5.0
+_READ_TIMEOUT_SECONDS = 30.0
+_MAX_ATTEMPTS_WITHOUT_PROGRESS = 3
 
 
 def checksum(block: bytes) -> bytes:
     return b"%08x" % zlib.crc32(block)
 
 
-def order_of(download: Download) -> str:
+def serialize_order(download: Download) -> str:
     """Return the JSON content of the order file, which tells the Job what to download."""
     stages = [{"name": stage.name, "parameters": dict(stage.parameters)} for stage in download.stages]
     return json.dumps(
@@ -72,48 +72,48 @@ def fetch(order: dict[str, Any], directory: Path) -> None:
             f"etcd-dr {__version__} in the image does not support download requests from etcd-dr {order.get('release')}"
         )
     stages = tuple(StageFacts(**stage) for stage in order["stages"])
-    chunks = _downloaded(order["url"], ca_bundle=order["ca_bundle"])
+    chunks = _download(order["url"], ca_bundle=order["ca_bundle"])
     if order["file_key"]:
-        chunks = file_key.decrypted(chunks, bytes.fromhex(order["file_key"]), subject="")
+        chunks = file_key.decrypt(chunks, bytes.fromhex(order["file_key"]), subject="")
     for stale_part in directory.glob("part-*"):
         stale_part.unlink(missing_ok=True)
     part = directory / f"part-{secrets.token_hex(4)}"
     try:
         with part.open("xb") as file:
-            writer = _Blocks(file)
+            writer = _BlockChecksumWriter(file)
             EnvelopeDecoder().decode(chunks, writer.write, stages=stages, subject="", limit_bytes=order["size_bytes"])
             file.flush()
             os.fsync(file.fileno())
-        (directory / CHECKSUMS).write_bytes(writer.checksums())
-        part.rename(directory / FETCHED)
+        (directory / CHECKSUMS_FILE_NAME).write_bytes(writer.checksums())
+        part.rename(directory / SNAPSHOT_FILE_NAME)
     finally:
         part.unlink(missing_ok=True)
 
 
-class _Blocks:
+class _BlockChecksumWriter:
     """Writes a file and computes the checksum of each block."""
 
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self._checksums: list[bytes] = []
-        self._rest = b""
+        self._partial_block = b""
 
-    def write(self, piece: bytes) -> None:
+    def write(self, chunk: bytes) -> None:
         if os.fstat(self._file.fileno()).st_nlink == 0:
             raise EtcdDrError("the recovery deleted the file during the download")
-        self._file.write(piece)
-        data = self._rest + piece
+        self._file.write(chunk)
+        data = self._partial_block + chunk
         aligned_bytes = len(data) - len(data) % BLOCK_BYTES
         self._checksums += [
             checksum(data[start : start + BLOCK_BYTES]) for start in range(0, aligned_bytes, BLOCK_BYTES)
         ]
-        self._rest = data[aligned_bytes:]
+        self._partial_block = data[aligned_bytes:]
 
     def checksums(self) -> bytes:
-        return b"\n".join([*self._checksums, checksum(self._rest) if self._rest else b""])
+        return b"\n".join([*self._checksums, checksum(self._partial_block) if self._partial_block else b""])
 
 
-def _downloaded(url: str, *, ca_bundle: str) -> Iterator[bytes]:
+def _download(url: str, *, ca_bundle: str) -> Iterator[bytes]:
     """Yield the content of a URL in chunks, resuming after connection failures. Raises StoreError."""
     import ssl  # noqa: PLC0415 - ssl is slow to import, and only the Job needs it
 
@@ -124,7 +124,7 @@ def _downloaded(url: str, *, ca_bundle: str) -> Iterator[bytes]:
     tls.verify_flags &= ~ssl.VERIFY_X509_STRICT
     pool = urllib3.PoolManager(
         ssl_context=tls,
-        timeout=urllib3.Timeout(connect=_CONNECT_SECONDS, read=_SILENCE_SECONDS),
+        timeout=urllib3.Timeout(connect=_CONNECT_TIMEOUT_SECONDS, read=_READ_TIMEOUT_SECONDS),
         retries=False,  # urllib3's retry errors would reveal the presigned URL
     )
     server = urllib3.util.parse_url(url).netloc
@@ -146,7 +146,7 @@ def _downloaded(url: str, *, ca_bundle: str) -> Iterator[bytes]:
                     attempts = 0
                     yield chunk
         except (urllib3.exceptions.HTTPError, StoreUnreachable) as error:
-            if attempts >= _TRIES_WITHOUT_PROGRESS:
+            if attempts >= _MAX_ATTEMPTS_WITHOUT_PROGRESS:
                 cause = error.__cause__ or error
                 raise StoreUnreachable(f"the pod cannot download from the store at {server}: {cause}") from error
         else:

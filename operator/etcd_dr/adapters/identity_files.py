@@ -13,16 +13,16 @@ from typing import TYPE_CHECKING
 
 from pyrage import IdentityError, x25519
 
-from etcd_dr.domain.snapshots.keys import KeysAtHand
+from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.text import as_utf8
 
 if TYPE_CHECKING:  # `snapshot list` avoids loading the configuration models
     from etcd_dr.config.model import EncryptionSection
 
-_MOST_BYTES = 1 << 20
+_MAX_FILE_BYTES = 1 << 20
 
 
-def known_keys(encryption: EncryptionSection) -> KeysAtHand:
+def known_keys(encryption: EncryptionSection) -> AvailableKeys:
     """Return the public keys of the available identities, and the recipients configured for new snapshots.
 
     Missing identity files are skipped. Files whose public keys cannot be derived, such as passphrase-protected files
@@ -32,17 +32,19 @@ def known_keys(encryption: EncryptionSection) -> KeysAtHand:
     unidentified_files: list[str] = []
     for path in encryption.identity_files:
         try:
-            recipients.update(_recipients(path))
+            recipients.update(_derive_recipients(path))
         except FileNotFoundError:
             continue
         except (OSError, ValueError):
             unidentified_files.append(str(path))
-    return KeysAtHand(
-        frozenset(recipients), tuple(unidentified_files), _configured(encryption) if encryption.enabled else frozenset()
+    return AvailableKeys(
+        frozenset(recipients),
+        tuple(unidentified_files),
+        _configured_recipients(encryption) if encryption.enabled else frozenset(),
     )
 
 
-def _configured(encryption: EncryptionSection) -> frozenset[str]:
+def _configured_recipients(encryption: EncryptionSection) -> frozenset[str]:
     """Return the configured recipients in the form that manifests use.
 
     Returns an empty set if a file is unreadable or if any entry is invalid, because the entry may be a misplaced
@@ -51,7 +53,7 @@ def _configured(encryption: EncryptionSection) -> frozenset[str]:
     entries = list(encryption.recipients)
     try:
         for path in encryption.recipients_files:
-            entries += _lines(_text(path))
+            entries += _content_lines(_read_text(path))
     except OSError:
         return frozenset()
     recipients = frozenset(_normalize_recipient(entry.strip()) for entry in entries)
@@ -66,25 +68,25 @@ def _normalize_recipient(text: str) -> str:
     return text.lower()
 
 
-def _text(path: Path) -> str:
+def _read_text(path: Path) -> str:
     with path.open("rb") as file:
-        return as_utf8(file.read(_MOST_BYTES)).decode("utf-8", errors="replace")
+        return as_utf8(file.read(_MAX_FILE_BYTES)).decode("utf-8", errors="replace")
 
 
-def _lines(text: str) -> list[str]:
+def _content_lines(text: str) -> list[str]:
     return [line.strip() for line in text.splitlines() if line.strip() and not line.lstrip().startswith("#")]
 
 
-def _recipients(path: Path) -> Iterator[str]:
+def _derive_recipients(path: Path) -> Iterator[str]:
     """Yield the public key of each identity in a file.
 
     Raises OSError if the file is unreadable, and ValueError if a public key cannot be derived.
     """
-    text = _text(path)
+    text = _read_text(path)
     if "-----BEGIN" in text and "PRIVATE KEY-----" in text:
         yield _ssh_recipient(text)
         return
-    lines = _lines(text)
+    lines = _content_lines(text)
     if not lines:
         raise ValueError("the file contains no identities")
     for line in lines:
@@ -97,15 +99,15 @@ def _recipients(path: Path) -> Iterator[str]:
 
 def _ssh_recipient(text: str) -> str:
     """Return the public key for an SSH private key. The OpenSSH format stores it unencrypted (PROTOCOL.key)."""
-    from etcd_dr.adapters.sshsig import key_text, public_half  # noqa: PLC0415 - loads cryptography
+    from etcd_dr.adapters.sshsig import format_public_key, parse_private_key_header  # noqa: PLC0415 - loads cryptography
 
     if "BEGIN OPENSSH" not in text:
-        return _recipient_of_pem(text)
+        return _pem_recipient(text)
     body = base64.b64decode("".join(line for line in text.splitlines() if line and not line.startswith("-----")))
-    return key_text(public_half(body)[1])
+    return format_public_key(parse_private_key_header(body)[1])
 
 
-def _recipient_of_pem(text: str) -> str:
+def _pem_recipient(text: str) -> str:
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415 - cryptography is slow to load
     from cryptography.hazmat.primitives import serialization  # noqa: PLC0415
 

@@ -23,30 +23,30 @@ from pathlib import Path
 from typing import TypeVar
 
 from etcd_dr.adapters import local_files
-from etcd_dr.adapters.early_copies import copied_early
-from etcd_dr.adapters.local_files import PartFiles, make_directory, put_new, put_over
+from etcd_dr.adapters.early_copies import copy_while_writing
+from etcd_dr.adapters.local_files import AtomicFileSink, make_directory, write_atomically, write_if_absent
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery.journal import (
     JournalEntry,
-    checked_entries,
     entry_name,
     entry_number,
     is_recovery_id,
     is_report_name,
-    parse,
+    parse_recovery_record,
+    validate_entries,
 )
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import Busy, FileUnreadable, UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.machine import FileSink
+from etcd_dr.ports.files import FileSink
 
 _BLOCK_BYTES = 256 << 10  # two blocks fit in the CPU cache
 T = TypeVar("T")
 
 
-def _translated(path: Path) -> AbstractContextManager[None]:
-    return local_files.translated(
+def _translate_os_errors(path: Path) -> AbstractContextManager[None]:
+    return local_files.translate_file_errors(
         path, next_step="Free disk space, or specify a state directory with more space (--state-dir DIRECTORY)."
     )
 
@@ -58,26 +58,26 @@ class DirectoryJournal:
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self.place = str(root)
+        self.location = str(root)
 
     def create(self, plan: Plan) -> None:
-        folder = _folder(self._root, plan.recovery_id)
-        self._store(folder / "plan.json", canonical_json(plan), what="a different plan")
-        with _translated(folder):
+        folder = _recovery_directory(self._root, plan.recovery_id)
+        self._write_once(folder / "plan.json", canonical_json(plan), description="a different plan")
+        with _translate_os_errors(folder):
             make_directory(folder / "journal")
 
     def append(self, entry: JournalEntry) -> None:
-        path = _folder(self._root, entry.recovery_id) / "journal" / entry_name(entry.number)
-        self._store(path, canonical_json(entry), what="a different journal entry")
+        path = _recovery_directory(self._root, entry.recovery_id) / "journal" / entry_name(entry.number)
+        self._write_once(path, canonical_json(entry), description="a different journal entry")
 
     def plan(self, recovery_id: str) -> Plan | None:
-        path = _folder(self._root, recovery_id) / "plan.json"
+        path = _recovery_directory(self._root, recovery_id) / "plan.json"
         body = _read(path)
-        return parse(Plan, body, subject=str(path)) if body is not None else None
+        return parse_recovery_record(Plan, body, subject=str(path)) if body is not None else None
 
     def entries(self, recovery_id: str) -> tuple[JournalEntry, ...]:
-        journal = _folder(self._root, recovery_id) / "journal"
-        with _translated(journal):
+        journal = _recovery_directory(self._root, recovery_id) / "journal"
+        with _translate_os_errors(journal):
             names = [path.name for path in journal.iterdir()] if journal.is_dir() else []
         entries = []
         for name in names:
@@ -85,36 +85,36 @@ class DirectoryJournal:
                 continue  # a partial entry from a killed process, or an unrelated file
             body = _read(journal / name)
             if body is not None:
-                entries.append(parse(JournalEntry, body, subject=str(journal / name)))
-        return checked_entries(entries, recovery_id=recovery_id, subject=str(journal))
+                entries.append(parse_recovery_record(JournalEntry, body, subject=str(journal / name)))
+        return validate_entries(entries, recovery_id=recovery_id, subject=str(journal))
 
     def recovery_ids(self) -> Sequence[str]:
-        with _translated(self._root):
+        with _translate_os_errors(self._root):
             names = [path.name for path in self._root.iterdir()] if self._root.is_dir() else []
         return sorted(name for name in names if is_recovery_id(name) and (self._root / name / "plan.json").is_file())
 
     def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
         if not is_report_name(name):
             raise UsageError("invalid report name", subject=name[:80])
-        folder = _folder(self._root, recovery_id)
-        with _translated(folder):
+        folder = _recovery_directory(self._root, recovery_id)
+        with _translate_os_errors(folder):
             make_directory(folder)
-            put_over(folder / name, body)
+            write_atomically(folder / name, body)
 
     @staticmethod
-    def _store(path: Path, body: bytes, *, what: str) -> None:
-        with _translated(path.parent):
+    def _write_once(path: Path, body: bytes, *, description: str) -> None:
+        with _translate_os_errors(path.parent):
             make_directory(path.parent)
-            is_new = put_new(path, body)
+            is_new = write_if_absent(path, body)
         if not is_new and _read(path) != body:
             raise Busy(
-                f"{what} already exists because another process is running this recovery",
+                f"{description} already exists because another process is running this recovery",
                 subject=str(path),
                 next_step=hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
             )
 
 
-def _folder(root: Path, recovery_id: str) -> Path:
+def _recovery_directory(root: Path, recovery_id: str) -> Path:
     if not is_recovery_id(recovery_id):
         raise UsageError(
             "invalid recovery ID",
@@ -124,9 +124,9 @@ def _folder(root: Path, recovery_id: str) -> Path:
     return root / recovery_id
 
 
-def _unless_missing(path: Path, read: Callable[[Path], T]) -> T | None:
+def _read_if_exists(path: Path, read: Callable[[Path], T]) -> T | None:
     """Return `read(path)`, or None if the file does not exist."""
-    with _translated(path):
+    with _translate_os_errors(path):
         try:
             return read(path)
         except FileNotFoundError:
@@ -134,7 +134,7 @@ def _unless_missing(path: Path, read: Callable[[Path], T]) -> T | None:
 
 
 def _read(path: Path) -> bytes | None:
-    return _unless_missing(path, Path.read_bytes)
+    return _read_if_exists(path, Path.read_bytes)
 
 
 def _digest(path: Path) -> Digest:
@@ -142,32 +142,32 @@ def _digest(path: Path) -> Digest:
         return Digest.of_sha256(hashlib.file_digest(file, "sha256").digest())
 
 
-class DirectoryWorkPlace:
+class LocalWorkDirectory:
     """The local directory in which one recovery keeps its working files."""
 
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
-    def fetching(self, *, early_copies: Sequence[Path]) -> AbstractContextManager[FileSink]:
-        return copied_early(PartFiles(is_durable=False), early_copies)
+    def open_download(self, *, early_copies: Sequence[Path]) -> AbstractContextManager[FileSink]:
+        return copy_while_writing(AtomicFileSink(is_durable=False), early_copies)
 
     def path(self, *names: str) -> Path:
         path = self.directory.joinpath(*names)
         if not path.resolve().is_relative_to(self.directory.resolve()):
             raise UsageError("the path is outside the working directory of the recovery", subject=str(path))
-        with _translated(self.directory):
+        with _translate_os_errors(self.directory):
             make_directory(path.parent)
         return path
 
     def free_bytes(self) -> int:
-        with _translated(self.directory):
+        with _translate_os_errors(self.directory):
             return shutil.disk_usage(self.directory).free
 
     def digest(self, path: Path) -> Digest | None:
-        return _unless_missing(path, _digest)
+        return _read_if_exists(path, _digest)
 
-    def is_same(self, path: Path, other: Path) -> bool:
-        with _translated(path):
+    def have_same_contents(self, path: Path, other: Path) -> bool:
+        with _translate_os_errors(path):
             try:
                 if path.samefile(other):
                     return True
@@ -180,17 +180,17 @@ class DirectoryWorkPlace:
         return False
 
     def size_bytes(self, path: Path) -> int | None:
-        return _unless_missing(path, lambda file: file.stat().st_size)
+        return _read_if_exists(path, lambda file: file.stat().st_size)
 
     def append(self, path: Path, body: bytes) -> None:
-        with _translated(path), path.open("r+b") as file:
+        with _translate_os_errors(path), path.open("r+b") as file:
             file.seek(0, os.SEEK_END)
             file.write(body)
             file.flush()
             os.fsync(file.fileno())
 
     def replace(self, path: Path, body: bytes, *, at: int, size_bytes: int) -> None:
-        with _translated(path), path.open("r+b") as file:
+        with _translate_os_errors(path), path.open("r+b") as file:
             file.seek(at)
             file.write(body)
             file.truncate(size_bytes)
@@ -198,16 +198,16 @@ class DirectoryWorkPlace:
             os.fsync(file.fileno())
 
     def read_head(self, path: Path, *, limit_bytes: int) -> bytes:
-        with _translated(path), path.open("rb") as file:
+        with _translate_os_errors(path), path.open("rb") as file:
             return file.read(limit_bytes)
 
     def names(self, path: Path) -> tuple[str, ...]:
-        with _translated(path):
+        with _translate_os_errors(path):
             return tuple(sorted(entry.name for entry in path.iterdir())) if path.is_dir() else ()
 
     def discard(self, path: Path) -> None:
         checked_path = self.path(str(path.relative_to(self.directory)))
-        with _translated(checked_path):
+        with _translate_os_errors(checked_path):
             if checked_path.is_dir() and not checked_path.is_symlink():
                 shutil.rmtree(checked_path)
             else:
@@ -216,7 +216,7 @@ class DirectoryWorkPlace:
 
 def free_bytes_for(directory: Path) -> int:
     """Return the disk space available to a directory that may not exist yet. Raises FileUnreadable."""
-    with _translated(directory):
+    with _translate_os_errors(directory):
         existing = next(path for path in (directory, *directory.parents) if path.exists())
         if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):
             raise FileUnreadable(
@@ -227,17 +227,17 @@ def free_bytes_for(directory: Path) -> int:
         return shutil.disk_usage(existing).free
 
 
-class DirectoryWorkPlaces:
+class LocalWorkDirectories:
     """Creates and locks the work directories of recoveries, at `<root>/<recovery id>/work/`."""
 
     def __init__(self, root: Path) -> None:
         self._root = root
-        self.place = str(root)
+        self.location = str(root)
 
     @contextmanager
-    def hold(self, recovery_id: str) -> Iterator[DirectoryWorkPlace]:
-        directory = _folder(self._root, recovery_id) / "work"
-        with _translated(directory):
+    def acquire(self, recovery_id: str) -> Iterator[LocalWorkDirectory]:
+        directory = _recovery_directory(self._root, recovery_id) / "work"
+        with _translate_os_errors(directory):
             make_directory(directory)
             descriptor = os.open(directory / ".held", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         try:
@@ -250,6 +250,6 @@ class DirectoryWorkPlaces:
                     next_step=hint("Check its progress:", ShellCommand(f"etcd-dr recover status {recovery_id}")),
                     context={"place": str(directory)},
                 ) from error
-            yield DirectoryWorkPlace(directory)
+            yield LocalWorkDirectory(directory)
         finally:
             os.close(descriptor)

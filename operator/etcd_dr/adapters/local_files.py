@@ -19,20 +19,20 @@ from etcd_dr.errors import EtcdDrError, FileExists, FileUnreadable, LocalStorage
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.linux import copy_file_range, memfd_create
 
-_NO_ROOM = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.ENOMEM}
+_NO_SPACE_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.ENOMEM}
 _NO_HARD_LINKS = {errno.EPERM, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK}
-_OTHER_PLACE = "Free disk space, or choose another location for the file."
-_COPIED_AT_ONCE = 16 << 20
-_FLUSHED_AT_ONCE = 256 << 20
+_DESTINATION_FULL_HINT = "Free disk space, or choose another location for the file."
+_COPY_CHUNK_BYTES = 16 << 20
+_FLUSH_INTERVAL_BYTES = 256 << 20
 
 
 @contextmanager
-def told_when_full(location: Path, *, next_step: str) -> Iterator[None]:
+def translate_disk_full(location: Path, *, next_step: str) -> Iterator[None]:
     """Convert out-of-space errors in the `with` block to LocalStorageFull. Other errors propagate unchanged."""
     try:
         yield
     except OSError as error:
-        if error.errno not in _NO_ROOM:
+        if error.errno not in _NO_SPACE_ERRNOS:
             raise
         raise LocalStorageFull(
             f"not enough disk space: {_reason(error)}",
@@ -43,10 +43,10 @@ def told_when_full(location: Path, *, next_step: str) -> Iterator[None]:
 
 
 @contextmanager
-def translated(location: Path, *, next_step: str) -> Iterator[None]:
+def translate_file_errors(location: Path, *, next_step: str) -> Iterator[None]:
     """Convert out-of-space errors in the `with` block to LocalStorageFull, and any other OSError to FileUnreadable."""
     try:
-        with told_when_full(location, next_step=next_step):
+        with translate_disk_full(location, next_step=next_step):
             yield
     except OSError as error:
         raise FileUnreadable(
@@ -67,11 +67,11 @@ def _context(error: OSError) -> dict[str, str]:
     return {"errno": errno.errorcode.get(error.errno or 0, str(error.errno))}
 
 
-def read_named(
+def read_user_file(
     path: Path,
     description: str = "",
     *,
-    kind: type[EtcdDrError] = FileUnreadable,
+    error_type: type[EtcdDrError] = FileUnreadable,
     limit_bytes: int = -1,
     next_step: str,
 ) -> bytes:
@@ -81,18 +81,18 @@ def read_named(
             return file.read(limit_bytes)
     except OSError as error:
         message = f"cannot read {description or 'the file'}: {_reason(error)}"
-        raise kind(message, subject=str(path), next_step=next_step) from error
+        raise error_type(message, subject=str(path), next_step=next_step) from error
 
 
-def check_room(directory: Path, needed_bytes: int, *, for_what: str, next_step: str) -> None:
+def check_disk_space(directory: Path, needed_bytes: int, *, purpose: str, next_step: str) -> None:
     """Raise LocalStorageFull if `directory` has less than `needed_bytes` of free space."""
-    with translated(directory, next_step=next_step):
+    with translate_file_errors(directory, next_step=next_step):
         stats = os.statvfs(directory)
     free_bytes = stats.f_bavail * stats.f_frsize
     if stats.f_blocks and free_bytes < needed_bytes:  # some network file systems report a size of zero
         raise LocalStorageFull(
-            f"not enough disk space for {for_what}: {megabytes(needed_bytes)} required, {megabytes(free_bytes)} of "
-            f"{megabytes(stats.f_blocks * stats.f_frsize)} free",
+            f"not enough disk space for {purpose}: {format_megabytes(needed_bytes)} required, {format_megabytes(free_bytes)} of "
+            f"{format_megabytes(stats.f_blocks * stats.f_frsize)} free",
             subject=str(directory),
             next_step=next_step,
             context={"free_bytes": free_bytes, "needed_bytes": needed_bytes},
@@ -130,16 +130,16 @@ def copy_file(file: Path, copy: Path, *, check: Callable[[], object], may_link: 
     descriptor = os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
     with file.open("rb", buffering=0) as source, os.fdopen(descriptor, "wb", buffering=0) as target:
         with suppress(OSError):  # fall back to the loop below, which also reports a full disk
-            while copy_file_range(source.fileno(), target.fileno(), _COPIED_AT_ONCE):
+            while copy_file_range(source.fileno(), target.fileno(), _COPY_CHUNK_BYTES):
                 check()
-        while block := source.read(_COPIED_AT_ONCE):
+        while block := source.read(_COPY_CHUNK_BYTES):
             write_all(target.fileno(), block)
             check()
         os.fsync(target.fileno())
 
 
 @contextmanager
-def in_memory(body: bytes) -> Iterator[int]:
+def memory_file(body: bytes) -> Iterator[int]:
     """Yield the descriptor of an anonymous in-memory file that contains `body`.
 
     Use this to pass a secret to a program or library without writing it to disk. The file has mode 0600, is positioned
@@ -155,9 +155,9 @@ def in_memory(body: bytes) -> Iterator[int]:
         os.close(descriptor)
 
 
-def put_new(path: Path, body: bytes) -> bool:
+def write_if_absent(path: Path, body: bytes) -> bool:
     """Create a file atomically and durably. Returns False if the file already exists."""
-    part = _written_part(path, body)
+    part = _write_temp_file(path, body)
     try:
         os.link(part, path)  # unlike rename, link fails if the destination exists
     except FileExistsError:
@@ -168,14 +168,14 @@ def put_new(path: Path, body: bytes) -> bool:
     return True
 
 
-def put_over(path: Path, body: bytes) -> None:
+def write_atomically(path: Path, body: bytes) -> None:
     """Create or replace a file atomically and durably."""
-    _written_part(path, body).replace(path)
+    _write_temp_file(path, body).replace(path)
     sync_directory(path.parent)
 
 
-def _written_part(path: Path, body: bytes) -> Path:
-    descriptor, part = _open_part(path)
+def _write_temp_file(path: Path, body: bytes) -> Path:
+    descriptor, part = _open_temp_file(path)
     try:
         write_all(descriptor, body)
         os.fsync(descriptor)
@@ -187,7 +187,7 @@ def _written_part(path: Path, body: bytes) -> Path:
     return part
 
 
-def _open_part(path: Path) -> tuple[int, Path]:
+def _open_temp_file(path: Path) -> tuple[int, Path]:
     part = path.with_name(f".{path.name[:200]}.part-{secrets.token_hex(4)}")
     return os.open(part, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), part
 
@@ -199,7 +199,7 @@ def write_all(descriptor: int, data: bytes | bytearray | memoryview) -> None:
         remaining = remaining[os.write(descriptor, remaining) :]
 
 
-class PartFiles:
+class AtomicFileSink:
     """Creates output files that appear atomically when committed. Implements `FileSink`.
 
     `link` creates a hard link, and may fail on file systems without them. Set `is_durable` to False to skip fsync for
@@ -210,7 +210,7 @@ class PartFiles:
         self._link = link
         self._is_durable = is_durable
 
-    def begin_file(self, destination: Path, *, overwrite: bool, expected_bytes: int = 0) -> OpenPart:
+    def begin_file(self, destination: Path, *, overwrite: bool, expected_bytes: int = 0) -> AtomicFileWriter:
         if not destination.parent.is_dir():
             raise UsageError(
                 "the parent of the destination does not exist or is not a directory",
@@ -226,20 +226,20 @@ class PartFiles:
                 next_step=f"Specify a file path, such as {destination / 'etcd.db'}.",
             )
         if not overwrite and os.path.lexists(destination):
-            raise _exists(destination)
-        check_room(destination.parent, expected_bytes, for_what="the file", next_step=_OTHER_PLACE)
-        return OpenPart(destination, overwrite=overwrite, link=self._link, is_durable=self._is_durable)
+            raise _already_exists_error(destination)
+        check_disk_space(destination.parent, expected_bytes, purpose="the file", next_step=_DESTINATION_FULL_HINT)
+        return AtomicFileWriter(destination, overwrite=overwrite, link=self._link, is_durable=self._is_durable)
 
 
-class OpenPart:
+class AtomicFileWriter:
     """A temporary file that is moved to its destination on commit. Implements `PartFile`."""
 
     def __init__(
         self, destination: Path, *, overwrite: bool, link: Callable[[Path, Path], None], is_durable: bool
     ) -> None:
         self._descriptor: int | None
-        with translated(destination.parent, next_step=_OTHER_PLACE):
-            self._descriptor, self._part = _open_part(destination)
+        with translate_file_errors(destination.parent, next_step=_DESTINATION_FULL_HINT):
+            self._descriptor, self._temp_path = _open_temp_file(destination)
         self._destination = destination
         self._overwrite = overwrite
         self._link = link
@@ -248,27 +248,27 @@ class OpenPart:
 
     @property
     def path(self) -> Path:
-        return self._part
+        return self._temp_path
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        with translated(self._destination.parent, next_step=_OTHER_PLACE):
+        with translate_file_errors(self._destination.parent, next_step=_DESTINATION_FULL_HINT):
             write_all(self._open_descriptor(), data)
         self._unflushed_bytes += len(data)
-        if self._unflushed_bytes >= _FLUSHED_AT_ONCE:
+        if self._unflushed_bytes >= _FLUSH_INTERVAL_BYTES:
             self.flush_ahead()
 
     def flush_ahead(self) -> None:
         self._unflushed_bytes = 0
         if self._is_durable:
-            with translated(self._destination.parent, next_step=_OTHER_PLACE):
-                descriptor = os.open(self._part, os.O_RDONLY | os.O_CLOEXEC)
+            with translate_file_errors(self._destination.parent, next_step=_DESTINATION_FULL_HINT):
+                descriptor = os.open(self._temp_path, os.O_RDONLY | os.O_CLOEXEC)
             Thread(target=_flush, args=(descriptor,), daemon=True).start()
 
     def commit(self) -> Path:
-        with translated(self._destination.parent, next_step=_OTHER_PLACE):
+        with translate_file_errors(self._destination.parent, next_step=_DESTINATION_FULL_HINT):
             if self._is_durable:
                 os.fsync(self._open_descriptor())
-            self._give_name()
+            self._move_into_place()
             if self._is_durable:
                 sync_directory(self._destination.parent)
         self._close()
@@ -276,30 +276,30 @@ class OpenPart:
 
     def abort(self) -> None:
         self._close()
-        self._part.unlink(missing_ok=True)
+        self._temp_path.unlink(missing_ok=True)
 
     def _open_descriptor(self) -> int:
         if self._descriptor is None:
             raise AssertionError("the file is already closed")
         return self._descriptor
 
-    def _give_name(self) -> None:
+    def _move_into_place(self) -> None:
         if self._overwrite:
-            self._part.replace(self._destination)
+            self._temp_path.replace(self._destination)
             return
         try:
-            self._link(self._part, self._destination)  # unlike rename, link fails if the destination exists
+            self._link(self._temp_path, self._destination)  # unlike rename, link fails if the destination exists
         except FileExistsError as error:
-            raise _exists(self._destination) from error
+            raise _already_exists_error(self._destination) from error
         except OSError as error:
             if error.errno not in _NO_HARD_LINKS:
                 raise
             # Fall back to a non-atomic check on file systems without hard links, such as those on USB drives.
             if self._destination.exists():
-                raise _exists(self._destination) from error
-            self._part.rename(self._destination)
+                raise _already_exists_error(self._destination) from error
+            self._temp_path.rename(self._destination)
         else:
-            self._part.unlink()
+            self._temp_path.unlink()
 
     def _close(self) -> None:
         if self._descriptor is not None:
@@ -317,7 +317,7 @@ def _flush(descriptor: int) -> None:
     os.close(descriptor)
 
 
-def _exists(destination: Path) -> FileExists:
+def _already_exists_error(destination: Path) -> FileExists:
     return FileExists(
         "the file already exists",
         subject=str(destination),
@@ -325,5 +325,5 @@ def _exists(destination: Path) -> FileExists:
     )
 
 
-def megabytes(count_bytes: int) -> str:
+def format_megabytes(count_bytes: int) -> str:
     return f"{count_bytes / 1e6:.0f} MB"

@@ -10,32 +10,32 @@ from urllib.parse import urlsplit
 
 from etcd_dr.adapters.connections import Endpoint
 from etcd_dr.adapters.processes import command_lines
-from etcd_dr.domain.nodes.distributions import server_started_by
+from etcd_dr.domain.nodes.distributions import server_from_command
 
 _CLIENT_PORT = 2379
 
 
-def pages_elsewhere(endpoint: Endpoint) -> list[str]:
+def find_local_http_urls(endpoint: Endpoint) -> list[str]:
     """Return the additional HTTP URLs of the member at `endpoint`, or an empty list if it runs on another machine.
 
     URLs that serve all HTTP endpoints come before metrics-only URLs.
     """
     urls: list[str] = []
-    if not _is_here(endpoint.host):
+    if not _is_local_host(endpoint.host):
         return urls
 
     for pid, command in command_lines():
-        server = server_started_by(command)  # such a server embeds etcd and writes its settings to a file
+        server = server_from_command(command)  # such a server embeds etcd and writes its settings to a file
         arguments = command if server is None else ("etcd", f"--config-file={server.data_dir}/config")
         if PurePath(arguments[0]).name == "etcd":
             with suppress(ValueError):  # the process may have an invalid URL in its settings
-                urls += _pages_of(pid, arguments, port=endpoint.port)
+                urls += _process_http_urls(pid, arguments, port=endpoint.port)
         if server is not None and endpoint.port == _CLIENT_PORT:
             urls.append(server.distribution.metrics_url)
     return [url for url in urls if url]
 
 
-def _is_here(host: str) -> bool:
+def _is_local_host(host: str) -> bool:
     """Return whether a host resolves to this machine, by trying to bind to its address."""
     try:
         family, _, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
@@ -46,9 +46,9 @@ def _is_here(host: str) -> bool:
     return True
 
 
-def _pages_of(pid: int, command: tuple[str, ...], *, port: int) -> list[str]:
+def _process_http_urls(pid: int, command: tuple[str, ...], *, port: int) -> list[str]:
     """Return the HTTP-only listen URLs of an etcd process, or an empty list if its client port is not `port`."""
-    from etcd_dr.adapters.etcd_settings import ConfigFile, EtcdSettings  # noqa: PLC0415 - loads yaml
+    from etcd_dr.adapters.etcd_settings import EtcdConfigFile, EtcdSettings  # noqa: PLC0415 - loads yaml
 
     def read(path: str) -> bytes:
         file = Path(f"/proc/{pid}/{path}")
@@ -62,10 +62,10 @@ def _pages_of(pid: int, command: tuple[str, ...], *, port: int) -> list[str]:
     if settings.config_file:
         base_directory = "root" if settings.config_file.startswith("/") else "cwd"
         text = read(f"{base_directory}/{settings.config_file}")
-        settings = replace(settings, config=ConfigFile.parse(settings.config_file, text))
+        settings = replace(settings, config=EtcdConfigFile.parse(settings.config_file, text))
     client_urls = settings.get("listen-client-urls") or f"http://localhost:{_CLIENT_PORT}"
     if port not in (urlsplit(url.strip()).port for url in client_urls.split(",")):
         return []
     url_lists = (settings.get(name) or "" for name in ("listen-client-http-urls", "listen-metrics-urls"))
     http_urls = [url.strip() for urls in url_lists for url in urls.split(",")]
-    return [url for url in http_urls if url and _is_here(urlsplit(url).hostname or "")]
+    return [url for url in http_urls if url and _is_local_host(urlsplit(url).hostname or "")]

@@ -13,8 +13,8 @@ from typing import Any, TypeVar
 
 T = TypeVar("T")
 
-_JOIN_SECONDS = 2.0
-_ROUNDS = 3
+_JOIN_TIMEOUT_SECONDS = 2.0
+_MAX_CANCEL_ROUNDS = 3
 
 
 class LoopClosed(Exception):
@@ -39,7 +39,7 @@ class LoopThread:
         """Schedule a coroutine and return a future that can cancel it. Raises LoopClosed after `stop`."""
         try:
             with self._lock:  # a coroutine scheduled after `stop` would never complete
-                return asyncio.run_coroutine_threadsafe(coroutine, self._running())
+                return asyncio.run_coroutine_threadsafe(coroutine, self._ensure_loop())
         except LoopClosed:
             coroutine.close()
             raise
@@ -47,7 +47,7 @@ class LoopThread:
     def run(self, coroutine: Coroutine[Any, Any, T], *, seconds: float) -> T:
         """Run a coroutine and return its result. Raises TimeoutError after `seconds`, or LoopClosed if stopped."""
         try:
-            return self.submit(_within(coroutine, seconds)).result()
+            return self.submit(_run_with_timeout(coroutine, seconds)).result()
         except LoopClosed:
             coroutine.close()
             raise
@@ -69,9 +69,9 @@ class LoopThread:
                 return
             self._loop.call_soon_threadsafe(self._loop.stop)
         if self._thread is not None:
-            self._thread.join(_JOIN_SECONDS)
+            self._thread.join(_JOIN_TIMEOUT_SECONDS)
 
-    def _running(self) -> asyncio.AbstractEventLoop:
+    def _ensure_loop(self) -> asyncio.AbstractEventLoop:
         """Return the event loop, starting it if necessary. The caller must hold the lock."""
         if self._is_stopped:
             raise LoopClosed
@@ -86,13 +86,13 @@ class LoopThread:
         # Transport errors are raised by the affected call, so do not also log them to stderr.
         loop.set_exception_handler(lambda _loop, _context: None)
         loop.run_forever()
-        loop.run_until_complete(_wind_up())
+        loop.run_until_complete(_cancel_all_tasks())
         loop.close()
 
 
-async def _wind_up() -> None:
+async def _cancel_all_tasks() -> None:
     """Cancel all remaining tasks and notify the threads that are waiting for them."""
-    for _ in range(_ROUNDS):  # a server may accept a connection and start a new task in the meantime
+    for _ in range(_MAX_CANCEL_ROUNDS):  # a server may accept a connection and start a new task in the meantime
         tasks = asyncio.all_tasks() - {asyncio.current_task()}
         if not tasks:
             break
@@ -102,6 +102,6 @@ async def _wind_up() -> None:
     await asyncio.sleep(0)  # run pending completion callbacks, which closing the loop would discard
 
 
-async def _within(coroutine: Coroutine[Any, Any, T], seconds: float) -> T:
+async def _run_with_timeout(coroutine: Coroutine[Any, Any, T], seconds: float) -> T:
     async with asyncio.timeout(seconds):
         return await coroutine

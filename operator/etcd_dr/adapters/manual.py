@@ -20,7 +20,15 @@ from functools import cached_property
 from pathlib import Path
 
 import etcd_dr
-from etcd_dr.adapters.manual_search import WORD_PATTERN, Index, Section, anchor, rows_about, sections, signs
+from etcd_dr.adapters.manual_search import (
+    WORD_PATTERN,
+    ManualSearchIndex,
+    ManualSection,
+    anchor,
+    extract_identifiers,
+    find_table_rows,
+    split_sections,
+)
 from etcd_dr.errors import FileUnreadable, UsageError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -35,10 +43,10 @@ _LISTED_PAGE = re.compile(r"^[-|] \[[^\]]+\]\((?P<path>[\w./-]+\.md)\)", re.MULT
 _OUTAGE = "outage"
 _FOLDERS = ("getting-started", "how-to", "runbooks", "concepts", "reference", "development")
 _ALIASES_FILE = "aliases.toml"
-_MOST = 6
-_FEW = 3
+_MAX_RESULTS = 6
+_MAX_COMBINED_SECTIONS = 3
 """The maximum number of sections whose table rows are combined into one search result."""
-_FOR_DEVELOPERS = ("architecture", "development", "decisions", "benchmarks", "stored-format")
+_DEVELOPER_PAGES = ("architecture", "development", "decisions", "benchmarks", "stored-format")
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,11 +67,11 @@ class Manual:
     """The documentation pages in a directory, with the top-level pages first."""
 
     def __init__(self, directory: Path) -> None:
-        files = {_name(file.relative_to(directory)): file for file in sorted(directory.rglob("*.md"))}
+        files = {_page_name(file.relative_to(directory)): file for file in sorted(directory.rglob("*.md"))}
         self._files = {file.relative_to(directory).as_posix() for file in files.values()}
         pages = [
             ManualPage(
-                name, self._with_addresses(file.read_text("utf-8"), file.relative_to(directory).parent.as_posix())
+                name, self._rewrite_links(file.read_text("utf-8"), file.relative_to(directory).parent.as_posix())
             )
             for name, file in files.items()
         ]
@@ -76,19 +84,19 @@ class Manual:
     @classmethod
     def installed(cls, package: Path = Path(etcd_dr.__file__).parent) -> Manual:
         """Load the manual that ships with this package. Raises FileUnreadable if it is missing."""
-        manual = cls(_pages_of(package))
+        manual = cls(_manual_directory(package))
         if not manual.pages:
             raise FileUnreadable(
                 "the manual is not installed",
-                subject=str(_pages_of(package)),
+                subject=str(_manual_directory(package)),
                 next_step="Install etcd-dr from its wheel or container image, or read docs/ in the source repository.",
             )
         return manual
 
     @staticmethod
-    def moment_script() -> bytes:
+    def pitr_script() -> bytes:
         """Return the standalone point-in-time recovery script. Raises FileUnreadable if it is missing."""
-        script = _pages_of(Path(etcd_dr.__file__).parent) / "moment.py"
+        script = _manual_directory(Path(etcd_dr.__file__).parent) / "moment.py"
         try:
             return script.read_bytes()
         except OSError as error:
@@ -103,48 +111,54 @@ class Manual:
         yield "In an outage", [self.page(_OUTAGE)]
         for folder in _FOLDERS:
             index = self.page(folder)
-            groups = {section.title: _LISTED_PAGE.findall(section.text) for section in sections(folder, index.text)}
+            groups = {
+                section.title: _LISTED_PAGE.findall(section.text) for section in split_sections(folder, index.text)
+            }
             groups = {title: paths for title, paths in groups.items() if paths}
             for title, paths in groups.items():
                 heading = index.title if len(groups) == 1 else f"{index.title} / {title}"
                 yield heading, [self.page(path) for path in paths]
 
-    def find(self, question: str) -> Sequence[ManualPage]:
+    def find(self, query: str) -> Sequence[ManualPage]:
         """Look up a page or section by name, or else search the manual and return the results, best first.
 
         Raises UsageError if nothing matches.
         """
-        forms = (question, f"{question}s", question.removesuffix("s"))
-        page = next(filter(None, map(self._named, forms)), None) or self._named(self._misspelt(question))
+        forms = (query, f"{query}s", query.removesuffix("s"))
+        page = next(filter(None, map(self._find_by_name, forms)), None) or self._find_by_name(
+            self._correct_spelling(query)
+        )
         if page is not None:
             return [page]
 
-        heading = anchor(question.removeprefix("etcd-dr "))
+        heading = anchor(query.removeprefix("etcd-dr "))
         heading_matches = [section for section in self._index.sections if anchor(section.title) == heading]
-        results = heading_matches[:1] or self._by_sign(question)
-        if not results and not _NAME.fullmatch(question):
-            results = self._index.best(question)
+        results = heading_matches[:1] or self._find_by_identifier(query)
+        if not results and not _NAME.fullmatch(query):
+            results = self._index.search(query)
         if not results:
-            raise UsageError("no page of the manual matches this search", subject=question, next_step=_LIST_PAGES)
-        return [self.page(result.name) if isinstance(result, Section) else result for result in results[:_MOST]]
+            raise UsageError("no page of the manual matches this search", subject=query, next_step=_LIST_PAGES)
+        return [
+            self.page(result.name) if isinstance(result, ManualSection) else result for result in results[:_MAX_RESULTS]
+        ]
 
-    def unmentioned_words(self, question: str) -> list[str]:
+    def unmentioned_words(self, query: str) -> list[str]:
         """Return the words of a query that no page contains. `find` ignores them or searches for similar words."""
-        if self._named(question) is not None:
+        if self._find_by_name(query) is not None:
             return []
-        return [word for word in dict.fromkeys(WORD_PATTERN.findall(question.lower())) if not self._index.knows(word)]
+        return [word for word in dict.fromkeys(WORD_PATTERN.findall(query.lower())) if not self._index.contains(word)]
 
-    def page(self, word: str) -> ManualPage:
+    def page(self, name: str) -> ManualPage:
         """Return a page or section by name, or the runbook for an alert name.
 
         Raises UsageError if it does not exist.
         """
-        page = self._named(word)
+        page = self._find_by_name(name)
         if page is None:
-            raise UsageError("the manual has no page with this name", subject=word, next_step=_LIST_PAGES)
+            raise UsageError("the manual has no page with this name", subject=name, next_step=_LIST_PAGES)
         return page
 
-    def _named(self, reference: str) -> ManualPage | None:
+    def _find_by_name(self, reference: str) -> ManualPage | None:
         path, _, fragment = reference.strip().removeprefix("../").removeprefix("docs/").partition("#")
         name = path.removesuffix(".md").removesuffix(f"/{_INDEX}")
         name = self._runbooks.get(name, name)
@@ -153,11 +167,11 @@ class Manual:
         for former_name in (f"{name}/{fragment}", name):
             if former_name in self.former_names:
                 target, _, target_fragment = self.former_names[former_name].partition("#")
-                page = self._current(target, target_fragment)
+                page = self._find_by_current_name(target, target_fragment)
                 return None if page is None else replace(page, name=former_name)
-        return self._current(name, fragment)
+        return self._find_by_current_name(name, fragment)
 
-    def _current(self, name: str, fragment: str) -> ManualPage | None:
+    def _find_by_current_name(self, name: str, fragment: str) -> ManualPage | None:
         """Look up a page or section by name, ignoring aliases. The page's folder may be omitted."""
         exact_matches = [page for page in self.pages if page.name == name]
         matches = exact_matches or [page for page in self.pages if page.name.rpartition("/")[2] == name]
@@ -168,17 +182,18 @@ class Manual:
         page_name, _, heading = name.rpartition("/")
         return self._section(page_name, heading) if page_name else None
 
-    def _misspelt(self, word: str) -> str:
+    def _correct_spelling(self, word: str) -> str:
         """Return the page name closest to a misspelled word, or an empty string if no correction applies."""
-        if not word.isalpha() or self._index.knows(word):
+        if not word.isalpha() or self._index.contains(word):
             return ""
         names = [*self.former_names, *(page.name.rpartition("/")[2] for page in self.pages)]
         return next(iter(get_close_matches(word.lower(), names, n=1, cutoff=0.85)), "")
 
-    def _section(self, page: str, heading: str) -> ManualPage | None:
+    def _section(self, page_name: str, heading: str) -> ManualPage | None:
         """Return a section and its subsections, or None. `heading` is an anchor or a prefix of the title."""
         parent = next(
-            (candidate for candidate in self.pages if page in (candidate.name, candidate.name.rpartition("/")[2])), None
+            (candidate for candidate in self.pages if page_name in (candidate.name, candidate.name.rpartition("/")[2])),
+            None,
         )
         if parent is None:
             return None
@@ -199,17 +214,17 @@ class Manual:
             return None
         return ManualPage(f"{parent.name}/{heading}", "\n".join(lines).strip() + "\n", parent.title)
 
-    def _by_sign(self, query: str) -> Sequence[Section | ManualPage]:
+    def _find_by_identifier(self, query: str) -> Sequence[ManualSection | ManualPage]:
         """Return the table rows or sections that document an identifier in the query, such as an error code or a
         flag.
         """
-        identifiers = signs(query)
+        identifiers = extract_identifiers(query)
         if _NAME.fullmatch(query):
             identifiers.append(query)
 
         for identifier in identifiers:
-            rows = list(rows_about(identifier, self._index.sections))
-            if 0 < len({section.name for section, _ in rows}) <= _FEW:
+            rows = list(find_table_rows(identifier, self._index.sections))
+            if 0 < len({section.name for section, _ in rows}) <= _MAX_COMBINED_SECTIONS:
                 parts = [f"{row}\n\nSee also: `etcd-dr docs {section.name}`\n" for section, row in rows]
                 return [ManualPage(rows[0][0].name, "\n".join([f"# {identifier}\n", *parts]), rows[0][0].page_title)]
             matches = [section for section, _ in rows] or [
@@ -220,11 +235,11 @@ class Manual:
         return []
 
     @cached_property
-    def _index(self) -> Index:
-        return Index(
-            replace(section, also=self.keywords.get(section.name, ""), importance=_importance(page, section))
+    def _index(self) -> ManualSearchIndex:
+        return ManualSearchIndex(
+            replace(section, keywords=self.keywords.get(section.name, ""), importance=_importance(page, section))
             for page in self.pages
-            for section in sections(page.name, page.text)
+            for section in split_sections(page.name, page.text)
         )
 
     @cached_property
@@ -233,7 +248,7 @@ class Manual:
         alerts = next((page.text for page in self.pages if page.name == _ALERTS), "")
         return {row["alert"]: row["page"] for row in _ALERT.finditer(alerts)}
 
-    def _with_addresses(self, text: str, folder: str) -> str:
+    def _rewrite_links(self, text: str, folder: str) -> str:
         def target(link: re.Match[str]) -> str:
             path = posixpath.normpath(posixpath.join("docs", folder, link["path"]))
             page_path = path.removeprefix("docs/")
@@ -243,23 +258,23 @@ class Manual:
         return _LINK.sub(target, text)
 
 
-def _importance(page: ManualPage, section: Section) -> float:
+def _importance(page: ManualPage, section: ManualSection) -> float:
     """Return a section's search multiplier, which favors introductions over index, developer and reference pages."""
     if page.name in _FOLDERS:
         return 0.3
     if section.name == page.name:
         return 1.2
-    if page.name.startswith(_FOR_DEVELOPERS):
+    if page.name.startswith(_DEVELOPER_PAGES):
         return 0.5
     return 0.6 if page.name.startswith("reference/") else 1.0
 
 
-def _pages_of(package: Path) -> Path:
+def _manual_directory(package: Path) -> Path:
     """Return the manual's directory: `manual/` in an installed package, or `docs/` in a source checkout."""
     checkout = package.parents[1] / "docs"
     return checkout if checkout.is_dir() and not (package / "manual").is_dir() else package / "manual"
 
 
-def _name(file: Path) -> str:
+def _page_name(file: Path) -> str:
     plain = file.with_suffix("")
     return (plain.parent if plain.name == _INDEX else plain).as_posix()

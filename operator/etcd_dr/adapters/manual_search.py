@@ -12,9 +12,9 @@ from functools import cache
 
 _HEADING = re.compile(r"^(?P<marks>#{1,4}) (?P<title>.+)$")
 WORD_PATTERN = re.compile(r"[a-z0-9]*[a-z][a-z0-9]*")
-_SIGN = re.compile(r"--?[a-z][\w-]*|\w*[a-z]\w*(?:[._/]\w+)+|\w*_\w+|(?:[A-Z]+[a-z]+){2,}[A-Z]*[a-z]*")
-_ENDING = re.compile(r"(?<=\w{4})(?:ations?|ments?|ings?|ions?|ies|ers?|ed|es|s|e|y)$|(?<=\w{3})s$")
-_NOT_ASKED = frozenset(
+_IDENTIFIER = re.compile(r"--?[a-z][\w-]*|\w*[a-z]\w*(?:[._/]\w+)+|\w*_\w+|(?:[A-Z]+[a-z]+){2,}[A-Z]*[a-z]*")
+_SUFFIX = re.compile(r"(?<=\w{4})(?:ations?|ments?|ings?|ions?|ies|ers?|ed|es|s|e|y)$|(?<=\w{3})s$")
+_STOP_WORDS = frozenset(
     WORD_PATTERN.findall("""
         about after all am an and any are as at be been before but by can cannot could did do does doing etcd dr error
         for from get got had has have help how if in into is it its just like me my need next no not of on or our out
@@ -25,29 +25,29 @@ _NOT_ASKED = frozenset(
 """Common words that the search ignores."""
 _HEADING_WEIGHT = 6.0
 _PAGE_WEIGHT = 2.5
-_LEAST_WEIGHT = 1.0
-_LEAST_SHARE = 0.45
-_CLEARLY = 1.3
+_MIN_SCORE = 1.0
+_MIN_KNOWN_WORD_RATIO = 0.45
+_CLEAR_LEAD_FACTOR = 1.3
 """The best result is shown alone if its score exceeds the next score by this factor."""
-_AT_ALL = 2.5
+_CUTOFF_FACTOR = 2.5
 """A result is omitted if the best score exceeds its score by this factor."""
 
 
 @dataclass(frozen=True, slots=True)
-class Section:
+class ManualSection:
     """A Markdown heading and its text up to the next heading. `name` has the form `page` or `page/anchor`."""
 
     name: str
     title: str
     page_title: str
     text: str
-    also: str = ""
+    keywords: str = ""
     """Additional search keywords from `aliases.toml`."""
     importance: float = 1.0
     """A multiplier for the search score. It is below 1 for listings, which match many words but are rarely relevant."""
 
 
-def sections(name: str, text: str) -> Iterator[Section]:
+def split_sections(name: str, text: str) -> Iterator[ManualSection]:
     """Yield the sections of a page in order. The first section has the name of the page."""
     parts: list[tuple[str, list[str]]] = []
     is_code = False
@@ -59,7 +59,7 @@ def sections(name: str, text: str) -> Iterator[Section]:
         elif parts:
             parts[-1][1].append(line)
     for number, (title, lines) in enumerate(parts):
-        yield Section(f"{name}/{anchor(title)}" if number else name, title, parts[0][0], "\n".join(lines).strip())
+        yield ManualSection(f"{name}/{anchor(title)}" if number else name, title, parts[0][0], "\n".join(lines).strip())
 
 
 def anchor(title: str) -> str:
@@ -67,7 +67,7 @@ def anchor(title: str) -> str:
     return re.sub(r"[^\w -]", "", title.lower()).replace(" ", "-")
 
 
-def rows_about(identifier: str, candidates: Iterable[Section]) -> Iterator[tuple[Section, str]]:
+def find_table_rows(identifier: str, candidates: Iterable[ManualSection]) -> Iterator[tuple[ManualSection, str]]:
     """Yield (section, Markdown) for each table row that starts with the identifier, including the table header."""
     row = re.compile(rf"^\|[^|]*`{re.escape(identifier)}(?![\w.-])[^|]*\|.*$", re.MULTILINE)
     for section in candidates:
@@ -76,48 +76,48 @@ def rows_about(identifier: str, candidates: Iterable[Section]) -> Iterator[tuple
             yield section, f"{headers[-1] if headers else ''}{match.group()}"
 
 
-def signs(query: str) -> list[str]:
+def extract_identifiers(query: str) -> list[str]:
     """Extract the error codes, flags and other identifiers that must be matched literally from a search query."""
-    return [identifier.strip("`'\"") for identifier in _SIGN.findall(query)]
+    return [identifier.strip("`'\"") for identifier in _IDENTIFIER.findall(query)]
 
 
-class Index:
+class ManualSearchIndex:
     """A full-text index of the manual's sections.
 
     Words in headings and keywords weigh the most, followed by the page's name and title, and then the body text. Rare
     words weigh more than common words. Words are stemmed, and an unknown word is replaced by its closest match.
     """
 
-    def __init__(self, found: Iterable[Section]) -> None:
-        self.sections: Sequence[Section] = list(found)
+    def __init__(self, entries: Iterable[ManualSection]) -> None:
+        self.sections: Sequence[ManualSection] = list(entries)
         self._weights: dict[str, dict[int, float]] = {}
         """The weight of each word, keyed by stem and then by section index."""
         for number, section in enumerate(self.sections):
-            for word, weight in _weights(section):
+            for word, weight in _word_weights(section):
                 self._weights.setdefault(word, {})[number] = weight
 
-    def knows(self, word: str) -> bool:
+    def contains(self, word: str) -> bool:
         """Return whether any section contains the word."""
-        return all(stem in self._weights for stem in _words(word))
+        return all(stem in self._weights for stem in _stems(word))
 
-    def best(self, question: str) -> list[Section]:
+    def search(self, query: str) -> list[ManualSection]:
         """Return the matching sections, best first.
 
         If one section is clearly the best match, return only that section.
         """
-        ranked = self._ranked(question)
+        ranked = self._rank(query)
         best_score = ranked[0][0] if ranked else 0
-        contenders = [section for score, section in ranked if score * _CLEARLY > best_score]
+        contenders = [section for score, section in ranked if score * _CLEAR_LEAD_FACTOR > best_score]
         return (
             contenders
             if len(contenders) == 1
-            else [section for score, section in ranked if score * _AT_ALL > best_score]
+            else [section for score, section in ranked if score * _CUTOFF_FACTOR > best_score]
         )
 
-    def _ranked(self, query: str) -> list[tuple[float, Section]]:
-        stems = [self._known(word) for word in dict.fromkeys(_words(query))]
+    def _rank(self, query: str) -> list[tuple[float, ManualSection]]:
+        stems = [self._closest_word(word) for word in dict.fromkeys(_stems(query))]
         rarities = {stem: math.log(1 + len(self.sections) / len(self._weights[stem])) for stem in stems if stem}
-        if len(rarities) < len(stems) * _LEAST_SHARE:
+        if len(rarities) < len(stems) * _MIN_KNOWN_WORD_RATIO:
             return []
 
         weights: dict[int, float] = {}
@@ -132,33 +132,33 @@ class Index:
         for number, weight in weights.items():
             section = self.sections[number]
             score = weight * (matched_rarity[number] / total_rarity) ** 2 * section.importance
-            if score > _LEAST_WEIGHT:
+            if score > _MIN_SCORE:
                 results.append((score, section))
         return sorted(results, key=lambda result: -result[0])
 
-    def _known(self, word: str) -> str:
+    def _closest_word(self, word: str) -> str:
         """Return the indexed word that is most similar to `word`, or an empty string if there is no close match."""
         if word in self._weights:
             return word
         return next(iter(get_close_matches(word, self._weights, n=1, cutoff=0.8)), "")
 
 
-def _weights(section: Section) -> Iterator[tuple[str, float]]:
+def _word_weights(section: ManualSection) -> Iterator[tuple[str, float]]:
     """Yield each word of a section with its search weight. Words weigh more in short headings than in long headings."""
-    body_counts = Counter(_words(section.text))
-    heading = set(_words(section.title))
-    boosts = dict.fromkeys(_words(f"{section.name} {section.page_title}"), _PAGE_WEIGHT)
+    body_counts = Counter(_stems(section.text))
+    heading = set(_stems(section.title))
+    boosts = dict.fromkeys(_stems(f"{section.name} {section.page_title}"), _PAGE_WEIGHT)
     boosts |= dict.fromkeys(heading, _HEADING_WEIGHT * (1 + 1 / (len(heading) or 1)) / 2)
-    boosts |= dict.fromkeys(_words(section.also), _HEADING_WEIGHT)
+    boosts |= dict.fromkeys(_stems(section.keywords), _HEADING_WEIGHT)
     for word in body_counts.keys() | boosts.keys():
         yield word, boosts.get(word, 0) + body_counts[word] / (body_counts[word] + 2)
 
 
-def _words(text: str) -> list[str]:
+def _stems(text: str) -> list[str]:
     return [stem for stem in map(_stem, WORD_PATTERN.findall(text.lower())) if stem]
 
 
 @cache
 def _stem(word: str) -> str:
     """Strip the suffix from a word. Return an empty string for a stop word or a single letter."""
-    return "" if len(word) == 1 or word in _NOT_ASKED else _ENDING.sub("", word)
+    return "" if len(word) == 1 or word in _STOP_WORDS else _SUFFIX.sub("", word)

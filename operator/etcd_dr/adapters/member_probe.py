@@ -25,20 +25,20 @@ from types import TracebackType
 from typing import Any, Self, TypeVar
 from urllib.parse import urlsplit
 
-from etcd_dr.adapters.connection_diagnosis import HUNG_UP
+from etcd_dr.adapters.connection_diagnosis import TLS_DISCONNECT_ERRORS
 from etcd_dr.adapters.connections import (
     Endpoint,
-    accepting_context,
-    described,
+    create_unverified_context,
+    create_verifying_context,
+    describe_certificate,
     parse_endpoint,
     read_certificates,
     read_tls_material,
-    trusting_context,
 )
-from etcd_dr.adapters.local_listeners import pages_elsewhere
-from etcd_dr.adapters.member_pages import (
-    HttpAnswer,
-    PageMalformed,
+from etcd_dr.adapters.local_listeners import find_local_http_urls
+from etcd_dr.adapters.member_responses import (
+    MalformedResponse,
+    MemberHttpResponse,
     read_checks,
     read_clock,
     read_command_line,
@@ -46,25 +46,25 @@ from etcd_dr.adapters.member_pages import (
     read_metrics,
     read_versions,
 )
-from etcd_dr.adapters.member_routing import as_now, locate
+from etcd_dr.adapters.member_routing import resolve_endpoint, resolve_etcd_settings
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.members.observation import (
-    NOT_ASKED,
-    Answer,
+    NOT_PROBED,
     Certificate,
     CertificateRole,
     ClockReading,
     HttpProbe,
+    ProbeResult,
 )
-from etcd_dr.domain.text import host_and_port
+from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import ConfigError, EtcdDrError, EtcdError, Failure, MemberTimeout, MemberUnreachable, TlsRefused
 from etcd_dr.ports.context import Clock
 
 _CHUNK_BYTES = 64 * 1024
-_CONNECTIONS = 3
-_SMALL_PAGE_BYTES = 64 * 1024
-_METRICS_BYTES = 8 * 1024 * 1024
-_UNDERSTOOD = (200, 503)
+_MAX_CONNECTION_ATTEMPTS = 3
+_MAX_RESPONSE_BYTES = 64 * 1024
+_MAX_METRICS_BYTES = 8 * 1024 * 1024
+_EXPECTED_STATUSES = (200, 503)
 _MALFORMED = "http.malformed"
 T = TypeVar("T")
 
@@ -92,11 +92,11 @@ class HttpConnection:
         self._ends_at = monotonic() + deadline
         self._http = http.client.HTTPConnection(endpoint.host, endpoint.port)
         self._http.auto_open = 0  # an automatic reconnect after "Connection: close" would not use TLS
-        with self._told():
-            stream = self._dialled(min(dial_seconds, self._left()))
+        with self._translate_errors():
+            stream = self._dial(min(dial_seconds, self._remaining_seconds()))
             try:
                 if context is not None:
-                    stream.settimeout(self._left())
+                    stream.settimeout(self._remaining_seconds())
                     stream = context.wrap_socket(stream, server_hostname=server_name or endpoint.host)
             except BaseException:
                 stream.close()
@@ -113,33 +113,35 @@ class HttpConnection:
         self._http.close()
 
     @contextlib.contextmanager
-    def _told(self) -> Iterator[None]:
+    def _translate_errors(self) -> Iterator[None]:
         try:
-            with told_plainly(self._endpoint.url, seconds=self._deadline):
+            with translate_http_errors(self._endpoint.url, seconds=self._deadline):
                 yield
         except (MemberTimeout, MemberUnreachable) as error:
             if (failure := self._endpoint.failure) is None:
                 raise
             raise failure from error
 
-    def _dialled(self, seconds: float) -> socket.socket:
+    def _dial(self, seconds: float) -> socket.socket:
         try:
             return self._endpoint.dial(seconds)
         except TimeoutError as error:
             raise MemberTimeout(f"connection timed out after {seconds:.3g} s", subject=self._endpoint.url) from error
 
-    def get(self, path: str, *, limit_bytes: int) -> HttpAnswer:
+    def get(self, path: str, *, limit_bytes: int) -> MemberHttpResponse:
         """Send a GET request. Raises MemberTimeout, MemberUnreachable, TlsRefused or EtcdError."""
-        with self._told():
-            self._hurry()
+        with self._translate_errors():
+            self._update_socket_timeout()
             self._http.request("GET", path)
             with self._http.getresponse() as response:
-                return HttpAnswer(response.status, self._body(response, limit_bytes), response.getheader("Date"))
+                return MemberHttpResponse(
+                    response.status, self._read_body(response, limit_bytes), response.getheader("Date")
+                )
 
-    def _body(self, response: http.client.HTTPResponse, limit_bytes: int) -> bytes:
+    def _read_body(self, response: http.client.HTTPResponse, limit_bytes: int) -> bytes:
         body = bytearray()
         while True:
-            self._hurry()
+            self._update_socket_timeout()
             chunk = response.read1(_CHUNK_BYTES)
             if not chunk:
                 return bytes(body)
@@ -147,11 +149,11 @@ class HttpConnection:
             if len(body) > limit_bytes:
                 raise EtcdError(f"the HTTP response exceeds {limit_bytes} bytes", subject=self._endpoint.url)
 
-    def _hurry(self) -> None:
+    def _update_socket_timeout(self) -> None:
         if self._http.sock is not None:
-            self._http.sock.settimeout(self._left())
+            self._http.sock.settimeout(self._remaining_seconds())
 
-    def _left(self) -> float:
+    def _remaining_seconds(self) -> float:
         remaining_seconds = self._ends_at - self._monotonic()
         if remaining_seconds <= 0:
             raise TimeoutError
@@ -159,7 +161,7 @@ class HttpConnection:
 
 
 @contextlib.contextmanager
-def told_plainly(url: str, *, seconds: float) -> Iterator[None]:
+def translate_http_errors(url: str, *, seconds: float) -> Iterator[None]:
     """Translate socket, TLS and `http.client` exceptions into etcd-dr errors.
 
     The order of the handlers matters, because most of these exceptions are subclasses of OSError.
@@ -170,7 +172,7 @@ def told_plainly(url: str, *, seconds: float) -> Iterator[None]:
         raise MemberTimeout(f"the request timed out after {seconds:g} s", subject=url) from error
     except ssl.SSLCertVerificationError as error:
         raise TlsRefused(f"server certificate verification failed: {error.verify_message}", subject=url) from error
-    except HUNG_UP as error:
+    except TLS_DISCONNECT_ERRORS as error:
         raise MemberUnreachable("the connection was closed unexpectedly", subject=url) from error
     except ssl.SSLError as error:
         raise TlsRefused(f"TLS error: {error.reason or error}", subject=url) from error
@@ -182,16 +184,16 @@ def told_plainly(url: str, *, seconds: float) -> Iterator[None]:
         raise EtcdError(f"invalid HTTP response: {type(error).__name__}", subject=url) from error
 
 
-def shown_certificate(connection: HttpConnection, role: CertificateRole, url: str) -> Answer[Certificate]:
+def presented_certificate(connection: HttpConnection, role: CertificateRole, url: str) -> ProbeResult[Certificate]:
     """Return the certificate that the server presented, or an empty result if the connection does not use TLS."""
     if connection.peer_der is None:
-        return Answer()
+        return ProbeResult()
     from cryptography import x509  # noqa: PLC0415 - cryptography is slow to import
 
     try:
-        return Answer(described(x509.load_der_x509_certificate(connection.peer_der), role, url))
+        return ProbeResult(describe_certificate(x509.load_der_x509_certificate(connection.peer_der), role, url))
     except ValueError:
-        return Answer.failed(Failure(TlsRefused.code, "cannot parse the server certificate"))
+        return ProbeResult.failed(Failure(TlsRefused.code, "cannot parse the server certificate"))
 
 
 class SocketPortProbe:
@@ -200,32 +202,32 @@ class SocketPortProbe:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
 
-    def is_open(self, host: str, port: int, *, deadline: float) -> Answer[bool]:
+    def is_open(self, host: str, port: int, *, deadline: float) -> ProbeResult[bool]:
         try:
             with self._connect(host, port, None, deadline):
-                return Answer(True)
+                return ProbeResult(True)
         except MemberUnreachable as error:
             is_refused = isinstance(error.__cause__, ConnectionRefusedError)
-            return Answer(False) if is_refused else Answer.failed(Failure.of(error))
+            return ProbeResult(False) if is_refused else ProbeResult.failed(Failure.of(error))
         except EtcdDrError as error:
-            return Answer.failed(Failure.of(error))
+            return ProbeResult.failed(Failure.of(error))
 
-    def authority(self, host: str, port: int, *, deadline: float) -> Answer[str]:
+    def authority(self, host: str, port: int, *, deadline: float) -> ProbeResult[str]:
         try:
-            with self._connect(host, port, accepting_context(), deadline) as connection:
-                certificate = shown_certificate(connection, CertificateRole.SERVER, host_and_port(host, port))
+            with self._connect(host, port, create_unverified_context(), deadline) as connection:
+                certificate = presented_certificate(connection, CertificateRole.SERVER, join_host_port(host, port))
         except EtcdDrError as error:
-            return Answer.failed(Failure.of(error))
+            return ProbeResult.failed(Failure.of(error))
         if certificate.value is None:
-            return Answer(failure=certificate.failure)
-        return Answer(certificate.value.issuer_key_id or certificate.value.issuer)
+            return ProbeResult(failure=certificate.failure)
+        return ProbeResult(certificate.value.issuer_key_id or certificate.value.issuer)
 
     def _connect(self, host: str, port: int, context: ssl.SSLContext | None, deadline: float) -> HttpConnection:
-        endpoint = Endpoint(host_and_port(host, port), host, port, uses_tls=context is not None)
+        endpoint = Endpoint(join_host_port(host, port), host, port, uses_tls=context is not None)
         return HttpConnection(endpoint, context=context, deadline=deadline, monotonic=self._clock.monotonic)
 
 
-def addresses_behind(url: str) -> tuple[str, ...]:
+def resolve_addresses(url: str) -> tuple[str, ...]:
     """Return the distinct IP addresses of the URL's host, or an empty tuple if it cannot be resolved."""
     try:
         records = socket.getaddrinfo(urlsplit(url).hostname, None, type=socket.SOCK_STREAM)
@@ -235,40 +237,40 @@ def addresses_behind(url: str) -> tuple[str, ...]:
 
 
 @dataclass(slots=True)
-class _Visit:
+class _HttpProbeSession:
     """A series of requests over one connection. After a connection failure, all later requests return that failure."""
 
     connection: HttpConnection
     clock: Clock
     reading: ClockReading | None = None
-    broken: Failure | None = None
+    connection_failure: Failure | None = None
 
-    def ask(
-        self, path: str, understand: Callable[[HttpAnswer], T], *, limit_bytes: int = _SMALL_PAGE_BYTES
-    ) -> Answer[T]:
-        if self.broken is not None:
-            return Answer.failed(self.broken)
+    def get(
+        self, path: str, parse: Callable[[MemberHttpResponse], T], *, limit_bytes: int = _MAX_RESPONSE_BYTES
+    ) -> ProbeResult[T]:
+        if self.connection_failure is not None:
+            return ProbeResult.failed(self.connection_failure)
         started_at = self.clock.monotonic()
         try:
             response = self.connection.get(path, limit_bytes=limit_bytes)
-            self._read_clock(response, begun=started_at)
-            if response.status not in _UNDERSTOOD:
-                return Answer.failed(Failure(f"http.{response.status}", f"{path} returned HTTP {response.status}"))
-            return Answer(understand(response), seconds=self.clock.monotonic() - started_at)
-        except PageMalformed as error:
-            return Answer.failed(Failure(_MALFORMED, str(error)))
+            self._read_clock(response, started_at=started_at)
+            if response.status not in _EXPECTED_STATUSES:
+                return ProbeResult.failed(Failure(f"http.{response.status}", f"{path} returned HTTP {response.status}"))
+            return ProbeResult(parse(response), seconds=self.clock.monotonic() - started_at)
+        except MalformedResponse as error:
+            return ProbeResult.failed(Failure(_MALFORMED, str(error)))
         except EtcdDrError as error:
-            self.broken = Failure.of(error)
-            return Answer.failed(self.broken, seconds=self.clock.monotonic() - started_at)
+            self.connection_failure = Failure.of(error)
+            return ProbeResult.failed(self.connection_failure, seconds=self.clock.monotonic() - started_at)
 
-    def _read_clock(self, response: HttpAnswer, *, begun: float) -> None:
+    def _read_clock(self, response: MemberHttpResponse, *, started_at: float) -> None:
         """Record the clock offset from a response, unless an earlier response gave a more precise reading.
 
         The round trip includes reading the body and any local delay since then. Otherwise the member's clock would
         appear to be slow.
         """
         ended_at = self.clock.now()
-        reading = read_clock(response, ended_at=ended_at, seconds=self.clock.monotonic() - begun)
+        reading = read_clock(response, ended_at=ended_at, seconds=self.clock.monotonic() - started_at)
         if reading and (self.reading is None or reading.resolution_seconds < self.reading.resolution_seconds):
             self.reading = reading
 
@@ -280,88 +282,88 @@ class HttpMemberProbe:
         self._section = section
         self._clock = clock
 
-    def visit(self, url: str, *, deadline: float) -> HttpProbe:
+    def probe_http(self, url: str, *, deadline: float) -> HttpProbe:
         """Probe the HTTP endpoints at `url`.
 
         A failed connection is retried, because a load balancer may route the next attempt to a member that is running.
         """
         ends_at = self._clock.monotonic() + deadline
-        first_probe = probe = self._visit(url, deadline=deadline)
-        for _ in range(_CONNECTIONS - 1):
+        first_probe = probe = self._probe_once(url, deadline=deadline)
+        for _ in range(_MAX_CONNECTION_ATTEMPTS - 1):
             remaining_seconds = ends_at - self._clock.monotonic()
             if probe.live.failure_code != MemberUnreachable.code or remaining_seconds <= 0:
                 break
-            probe = self._visit(url, deadline=remaining_seconds)
+            probe = self._probe_once(url, deadline=remaining_seconds)
         if probe.live.failure_code == MemberTimeout.code:
             return first_probe
         if probe.metrics.failure_code in ("", ConfigError.code):
             return probe
 
-        for http_url in pages_elsewhere(_endpoint_of(url)):
-            fallback = self._visit(http_url, deadline=max(0.0, ends_at - self._clock.monotonic()))
+        for http_url in find_local_http_urls(_parse_http_endpoint(url)):
+            fallback = self._probe_once(http_url, deadline=max(0.0, ends_at - self._clock.monotonic()))
             if fallback.metrics.is_known:
                 return replace(fallback, certificate=probe.certificate)
         return probe
 
-    def _visit(self, url: str, *, deadline: float) -> HttpProbe:
+    def _probe_once(self, url: str, *, deadline: float) -> HttpProbe:
         try:
-            with self._connect(_endpoint_of(url), deadline) as connection:
-                return self._ask_all(connection, url)
+            with self._connect(_parse_http_endpoint(url), deadline) as connection:
+                return self._request_all(connection, url)
         except TlsRefused as error:
             certificate = self.certificate(url, role=CertificateRole.SERVER, deadline=deadline)
-            return replace(_all_failed(Failure.of(error)), certificate=certificate)
+            return replace(_failed_probe(Failure.of(error)), certificate=certificate)
         except EtcdDrError as error:
-            return _all_failed(Failure.of(error))
+            return _failed_probe(Failure.of(error))
 
-    def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> Answer[Certificate]:
+    def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:
         try:
-            endpoint = _endpoint_of(url)
+            endpoint = _parse_http_endpoint(url)
             if not endpoint.uses_tls:
-                return NOT_ASKED
-            with self._connect(endpoint, deadline, trusts=False) as connection:
-                return shown_certificate(connection, role, url)
+                return NOT_PROBED
+            with self._connect(endpoint, deadline, verify=False) as connection:
+                return presented_certificate(connection, role, url)
         except EtcdDrError as error:
-            return Answer.failed(Failure.of(error))
+            return ProbeResult.failed(Failure.of(error))
 
     def addresses(self, url: str) -> tuple[str, ...]:
-        return addresses_behind(url)
+        return resolve_addresses(url)
 
-    def own_certificates(self) -> Answer[tuple[Certificate, ...]]:
+    def local_certificates(self) -> ProbeResult[tuple[Certificate, ...]]:
         try:
-            section = as_now(self._section)
+            section = resolve_etcd_settings(self._section)
             files = ((section.cert, CertificateRole.CLIENT), (section.cacert, CertificateRole.CA))
             certificates: list[Certificate] = []
             for path, role in files:
                 if path:
                     certificates.extend(read_certificates(path, role))
-            return Answer(tuple(certificates))
+            return ProbeResult(tuple(certificates))
         except EtcdDrError as error:
-            return Answer.failed(Failure(error.code, str(error), error.next_step))
+            return ProbeResult.failed(Failure(error.code, str(error), error.next_step))
 
-    def _ask_all(self, connection: HttpConnection, url: str) -> HttpProbe:
-        session = _Visit(connection, self._clock)
+    def _request_all(self, connection: HttpConnection, url: str) -> HttpProbe:
+        session = _HttpProbeSession(connection, self._clock)
         probe = HttpProbe(
-            certificate=shown_certificate(connection, CertificateRole.SERVER, url),
-            live=session.ask("/livez", read_checks),
-            metrics=session.ask("/metrics", read_metrics, limit_bytes=_METRICS_BYTES),
-            command_line=session.ask("/debug/vars", read_command_line),
-            versions=session.ask("/version", read_versions),
-            health=session.ask("/health", read_health),
-            ready=session.ask("/readyz?verbose", read_checks),
+            certificate=presented_certificate(connection, CertificateRole.SERVER, url),
+            live=session.get("/livez", read_checks),
+            metrics=session.get("/metrics", read_metrics, limit_bytes=_MAX_METRICS_BYTES),
+            command_line=session.get("/debug/vars", read_command_line),
+            versions=session.get("/version", read_versions),
+            health=session.get("/health", read_health),
+            ready=session.get("/readyz?verbose", read_checks),
         )
         # If the connection failed before the first response, that failure explains the missing Date header.
-        clock_failure = session.broken or Failure(_MALFORMED, "no Date header received")
-        clock = Answer(session.reading) if session.reading else Answer[ClockReading].failed(clock_failure)
+        clock_failure = session.connection_failure or Failure(_MALFORMED, "no Date header received")
+        clock = ProbeResult(session.reading) if session.reading else ProbeResult[ClockReading].failed(clock_failure)
         return replace(probe, clock=clock)
 
-    def _connect(self, endpoint: Endpoint, deadline: float, *, trusts: bool = True) -> HttpConnection:
+    def _connect(self, endpoint: Endpoint, deadline: float, *, verify: bool = True) -> HttpConnection:
         context = None
-        section = as_now(self._section)
+        section = resolve_etcd_settings(self._section)
         if endpoint.uses_tls:
             material = read_tls_material(section)
-            context = trusting_context(material) if trusts else accepting_context(material)
+            context = create_verifying_context(material) if verify else create_unverified_context(material)
         return HttpConnection(
-            locate(self._section, endpoint.url),
+            resolve_endpoint(self._section, endpoint.url),
             context=context,
             server_name=section.server_name,
             dial_seconds=self._section.dial_timeout.total_seconds(),
@@ -370,12 +372,12 @@ class HttpMemberProbe:
         )
 
 
-def _endpoint_of(url: str) -> Endpoint:
+def _parse_http_endpoint(url: str) -> Endpoint:
     """Parse a URL into an endpoint, ignoring the path and credentials that `health.http_urls` may include."""
     scheme, _, rest = url.partition("://")
     return parse_endpoint(f"{scheme}://{rest.partition('/')[0].rpartition('@')[2]}")
 
 
-def _all_failed(failure: Failure) -> HttpProbe:
-    failed: Answer[Any] = Answer.failed(failure)
+def _failed_probe(failure: Failure) -> HttpProbe:
+    failed: ProbeResult[Any] = ProbeResult.failed(failure)
     return HttpProbe(**{field.name: failed for field in fields(HttpProbe)})

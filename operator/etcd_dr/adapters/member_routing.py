@@ -9,33 +9,33 @@ from etcd_dr.adapters.connections import Endpoint, TunneledEtcd, parse_endpoint
 from etcd_dr.config.connections import EtcdInPods, EtcdSection
 
 if TYPE_CHECKING:
-    from etcd_dr.adapters.kubernetes.members import SetMembers
+    from etcd_dr.adapters.kubernetes.members import StatefulSetMembers
 
 
-def members_in_pods(section: EtcdSection) -> SetMembers | None:
+def statefulset_members(section: EtcdSection) -> StatefulSetMembers | None:
     """Return the members of the configured StatefulSet, or None if etcd does not run in a StatefulSet.
 
     The first call reads the StatefulSet from the Kubernetes API.
     """
     if not isinstance(section, EtcdInPods):
         return None
-    from etcd_dr.adapters.kubernetes.members import members_of  # noqa: PLC0415 - kubernetes is slow to import
+    from etcd_dr.adapters.kubernetes.members import get_shared_members  # noqa: PLC0415 - kubernetes is slow to import
 
-    return members_of(section)
+    return get_shared_members(section)
 
 
-def as_now(section: EtcdSection) -> EtcdSection:
+def resolve_etcd_settings(section: EtcdSection) -> EtcdSection:
     """Return the connection settings, with unset values filled in from the StatefulSet if there is one.
 
     Raises ConfigError or MemberNotAsked if discovery failed.
     """
-    members = members_in_pods(section)
+    members = statefulset_members(section)
     return section if members is None else members.section()
 
 
-def locate(section: EtcdSection, url: str) -> Endpoint:
+def resolve_endpoint(section: EtcdSection, url: str) -> Endpoint:
     """Parse a member URL and attach the tunnel or alias needed to reach it. Raises ConfigError if it is invalid."""
-    members = members_in_pods(section)
+    members = statefulset_members(section)
     endpoint = parse_endpoint(url)
     if isinstance(section, TunneledEtcd):
         return replace(endpoint, tunnel=section.tunnel_to(endpoint))

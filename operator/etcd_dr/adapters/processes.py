@@ -13,17 +13,17 @@ from pathlib import Path, PurePath
 
 from etcd_dr.linux import pidfd_open, pidfd_send_signal
 
-Matches = Callable[[Sequence[str]], bool]
+CommandMatcher = Callable[[Sequence[str]], bool]
 """A predicate that identifies a process by its command line."""
 _CMDLINE_READ_BYTES = 1 << 16
 
 
-def runs_etcd_on(data_dir: str | Path) -> Matches:
+def etcd_data_dir_matcher(data_dir: str | Path) -> CommandMatcher:
     """Return a predicate that matches the command line of an etcd process with this data directory."""
-    return runs_etcd_with(f"data-dir={data_dir}")
+    return etcd_flag_matcher(f"data-dir={data_dir}")
 
 
-def runs_etcd_with(setting: str) -> Matches:
+def etcd_flag_matcher(setting: str) -> CommandMatcher:
     """Return a predicate that matches the command line of an etcd process with a flag given as NAME=VALUE."""
     name, _, value = setting.partition("=")
     joined_forms = {f"--{setting}", f"-{setting}"}
@@ -55,11 +55,11 @@ def command_line(pid: int) -> tuple[str, ...]:
     return tuple(part.decode(errors="surrogateescape") for part in raw.split(b"\0")[:-1])
 
 
-def find_process(matches: Matches) -> FoundProcess | None:
+def find_process(matches: CommandMatcher) -> ProcessHandle | None:
     """Return a handle to the first other process that matches, or None. The caller must close the handle."""
     for pid, command in command_lines():
         if matches(command):
-            process = FoundProcess.open(pid, matches)
+            process = ProcessHandle.open(pid, matches)
             if process is not None:
                 return process
     return None
@@ -73,7 +73,7 @@ def command_lines() -> Iterator[tuple[int, tuple[str, ...]]]:
             yield int(name), command
 
 
-class FoundProcess:
+class ProcessHandle:
     """A handle for signaling and waiting for a process that may have been started by another program.
 
     PIDs are reused, so a process is identified by its command line in /proc, never by a saved PID. Signals go through a
@@ -83,10 +83,10 @@ class FoundProcess:
 
     def __init__(self, pid: int, handle: int) -> None:
         self.pid = pid
-        self._handle = handle
+        self._pidfd = handle
 
     @classmethod
-    def open(cls, pid: int, matches: Matches) -> FoundProcess | None:
+    def open(cls, pid: int, matches: CommandMatcher) -> ProcessHandle | None:
         """Return a handle to the process, or None if it has exited or its command line no longer matches."""
         try:
             handle = pidfd_open(pid)
@@ -104,19 +104,19 @@ class FoundProcess:
 
     def send_signal(self, number: signal.Signals) -> None:
         """Send a signal, unless the process has exited."""
-        if self._handle >= 0:
+        if self._pidfd >= 0:
             with contextlib.suppress(ProcessLookupError):
-                pidfd_send_signal(self._handle, number)
+                pidfd_send_signal(self._pidfd, number)
 
     def wait(self, seconds: float) -> bool:
         """Wait up to `seconds` for the process to exit, and return whether it did."""
-        if self._handle < 0:
+        if self._pidfd < 0:
             return True
         poller = select.poll()
-        poller.register(self._handle, select.POLLIN)
+        poller.register(self._pidfd, select.POLLIN)
         return bool(poller.poll(max(0, int(seconds * 1000))))
 
-    def end(self, *, until: float, check: Callable[[], object] = lambda: None) -> bool:
+    def terminate(self, *, until: float, check: Callable[[], object] = lambda: None) -> bool:
         """Send SIGTERM, escalate to SIGKILL shortly before `until`, and return whether the process exited.
 
         `until` is a `time.monotonic()` value. `check` is called periodically and may raise to stop waiting.
@@ -133,11 +133,11 @@ class FoundProcess:
 
     def close(self) -> None:
         """Close the handle without stopping the process. Safe to call more than once."""
-        if self._handle >= 0:
-            os.close(self._handle)
-            self._handle = -1
+        if self._pidfd >= 0:
+            os.close(self._pidfd)
+            self._pidfd = -1
 
-    def __enter__(self) -> FoundProcess:
+    def __enter__(self) -> ProcessHandle:
         return self
 
     def __exit__(self, *exc_info: object) -> None:

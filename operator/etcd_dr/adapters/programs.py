@@ -23,16 +23,16 @@ from etcd_dr.errors import ToolMissing
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 
 Write = Callable[[bytes], object]
-Feed = Callable[[Write], object]
+StdinFeed = Callable[[Write], object]
 """A function that writes a program's standard input. It runs in a separate thread."""
 
 _CHUNK_BYTES = 1 << 18
-_ERRORS_BYTES = 8192
-_LOG_BYTES = 1 << 16
-_PIECE_BYTES = 1 << 16
+_STDERR_TAIL_BYTES = 8192
+_LOG_TAIL_BYTES = 1 << 16
+_PIPE_CHUNK_BYTES = 1 << 16
 # This script runs in the child. Its arguments are the parent's PID and the command. The PID check handles a parent that
 # died before the child set PR_SET_PDEATHSIG.
-_BECOME = f"""\
+_LAUNCHER_SCRIPT = f"""\
 import ctypes, os, sys
 ctypes.CDLL(None).prctl(1, {signal.SIGKILL.value})
 if os.getppid() != int(sys.argv[1]):
@@ -42,19 +42,19 @@ os.execvpe(sys.argv[2], sys.argv[2:], os.environ)
 _starter = ThreadPoolExecutor(max_workers=1, thread_name_prefix="child-starter")
 # These ports are below Linux's ephemeral range (ip(7), ip_local_port_range), so outgoing connections never use them.
 _PORTS = range(10_240, 32_768)
-_given_ports: set[int] = set()
+_allocated_ports: set[int] = set()
 
 
-class DeadlinePassed(Exception):
+class ProgramTimeout(Exception):
     """The program timed out and was killed. The message, if any, is the tail of its stderr."""
 
 
-class InputLeft(Exception):
+class InputNotConsumed(Exception):
     """The program exited successfully without reading all of its input."""
 
 
 @dataclass(frozen=True, slots=True)
-class Completed:
+class ProgramResult:
     """The exit status and output of a program.
 
     `status` is negative if a signal killed the program. `output` is empty if stdout was streamed to a callback.
@@ -71,11 +71,11 @@ def run_program(
     *,
     cancellation: Cancellation,
     deadline: float | None = None,
-    feed: Feed | None = None,
+    feed: StdinFeed | None = None,
     write: Write | None = None,
     environ: Mapping[str, str] | None = None,
-    joins_errors: bool = False,
-) -> Completed:
+    merge_stderr: bool = False,
+) -> ProgramResult:
     """Run a program to completion, with an optional `deadline` in seconds.
 
     On timeout, cancellation or any other error, the program's process group is killed and the program is reaped. If
@@ -91,7 +91,7 @@ def run_program(
                 command,
                 stdin=subprocess.DEVNULL if feed is None else subprocess.PIPE,
                 stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT if joins_errors else stderr_file,
+                stderr=subprocess.STDOUT if merge_stderr else stderr_file,
                 env=environ,
                 start_new_session=True,  # Ctrl-C must reach only this process, which then stops the program
             )
@@ -104,28 +104,28 @@ def run_program(
                 subject=command[0],
                 next_step=f"Install {command[0]}, or add its directory to PATH.",
             ) from error
-        with _Ending(process, seconds=deadline) as guard, cancellation.on_cancel(guard.kill):
-            feeder = _Feeder(process, feed, kill=guard.kill)
+        with _ProcessGuard(process, seconds=deadline) as guard, cancellation.on_cancel(guard.kill):
+            feeder = _StdinFeeder(process, feed, kill=guard.kill)
             feeder.start()
             output = _read_all(process, write)
             feeder.join()
             status = process.wait()
         if status != 0:
             raise_if_cancelled(cancellation)
-        if guard.was_late:
-            raise DeadlinePassed(_end_of(stderr_file))
+        if guard.timed_out:
+            raise ProgramTimeout(_read_tail(stderr_file))
         if feeder.error is not None:
             raise feeder.error
-        return Completed(status, output, _end_of(stderr_file))
+        return ProgramResult(status, output, _read_tail(stderr_file))
 
 
-class _Ending:
+class _ProcessGuard:
     """A context manager that kills a process on timeout, or on exit if the process is still running."""
 
     def __init__(self, process: subprocess.Popen[bytes], *, seconds: float | None) -> None:
         self._process = process
-        self._timer = threading.Timer(max(0.0, seconds or 0.0), self._end) if seconds is not None else None
-        self.was_late = False
+        self._timer = threading.Timer(max(0.0, seconds or 0.0), self._on_timeout) if seconds is not None else None
+        self.timed_out = False
 
     def kill(self) -> None:
         """Kill the process group, unless the process has been reaped.
@@ -137,11 +137,11 @@ class _Ending:
             with contextlib.suppress(ProcessLookupError):
                 os.killpg(self._process.pid, signal.SIGKILL)
 
-    def _end(self) -> None:
-        self.was_late = True
+    def _on_timeout(self) -> None:
+        self.timed_out = True
         self.kill()
 
-    def __enter__(self) -> _Ending:
+    def __enter__(self) -> _ProcessGuard:
         if self._timer is not None:
             self._timer.daemon = True
             self._timer.start()
@@ -159,10 +159,10 @@ class _Ending:
                     stream.close()
 
 
-class _Feeder(threading.Thread):
+class _StdinFeeder(threading.Thread):
     """Writes a program's stdin in a separate thread, so that its output can be read concurrently."""
 
-    def __init__(self, process: subprocess.Popen[bytes], feed: Feed | None, *, kill: Callable[[], None]) -> None:
+    def __init__(self, process: subprocess.Popen[bytes], feed: StdinFeed | None, *, kill: Callable[[], None]) -> None:
         super().__init__(name="program-input", daemon=True)
         self.error: BaseException | None = None
         self._stdin = process.stdin
@@ -192,19 +192,19 @@ def _read_all(process: subprocess.Popen[bytes], write: Write | None) -> bytes:
     return b""
 
 
-def _end_of(stderr_file: IO[bytes]) -> str:
-    stderr_file.seek(max(0, stderr_file.seek(0, os.SEEK_END) - _ERRORS_BYTES))
+def _read_tail(stderr_file: IO[bytes]) -> str:
+    stderr_file.seek(max(0, stderr_file.seek(0, os.SEEK_END) - _STDERR_TAIL_BYTES))
     return stderr_file.read().decode(errors="replace").strip()
 
 
-def talk_through(
+def run_interactive(
     command: Sequence[str],
     *,
     stdin: int | Iterator[bytes],
     write: Write,
-    shows: Callable[[str], bool],
-    patience_seconds: float,
-    shared: tuple[int, ...] = (),
+    should_display: Callable[[str], bool],
+    idle_timeout_seconds: float,
+    pass_fds: tuple[int, ...] = (),
     environ: Mapping[str, str] | None = None,
 ) -> tuple[int, str]:
     """Run a program that may prompt the user, and return its exit status and the tail of its stderr.
@@ -222,9 +222,9 @@ def talk_through(
     input_consumed = threading.Event()
 
     def handle_stderr(data: bytes) -> None:
-        stderr_tail[:] = (stderr_tail + data)[-_ERRORS_BYTES:]
-        if shows(text := data.decode(errors="replace")):
-            tell_person(text)
+        stderr_tail[:] = (stderr_tail + data)[-_STDERR_TAIL_BYTES:]
+        if should_display(text := data.decode(errors="replace")):
+            write_to_terminal(text)
 
     with (
         subprocess.Popen(
@@ -233,54 +233,54 @@ def talk_through(
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             bufsize=0,
-            pass_fds=shared,
+            pass_fds=pass_fds,
             env=environ,
         ) as process,
         selectors.DefaultSelector() as selector,
     ):
         assert process.stdout is not None and process.stderr is not None  # noqa: S101, PT018 - both are pipes
-        selector.register(process.stdout, selectors.EVENT_READ, _taking(process.stdout, write))
-        selector.register(process.stderr, selectors.EVENT_READ, _taking(process.stderr, handle_stderr))
+        selector.register(process.stdout, selectors.EVENT_READ, _pump_output(process.stdout, write))
+        selector.register(process.stderr, selectors.EVENT_READ, _pump_output(process.stderr, handle_stderr))
         if process.stdin is not None and not isinstance(stdin, int):
-            selector.register(process.stdin, selectors.EVENT_WRITE, _feeding(process.stdin, stdin, input_consumed))
+            selector.register(process.stdin, selectors.EVENT_WRITE, _pump_input(process.stdin, stdin, input_consumed))
         try:
-            _take_turns(selector, patience_seconds)
-            status = process.wait(patience_seconds)
+            _pump_streams(selector, idle_timeout_seconds)
+            status = process.wait(idle_timeout_seconds)
         except BaseException as error:
             process.kill()
             if isinstance(error, subprocess.TimeoutExpired):
-                raise DeadlinePassed from error
+                raise ProgramTimeout from error
             raise
     if status == 0 and not (isinstance(stdin, int) or input_consumed.is_set()):
-        raise InputLeft
+        raise InputNotConsumed
     return status, stderr_tail.decode(errors="replace")
 
 
-def _take_turns(selector: selectors.DefaultSelector, idle_timeout_seconds: float) -> None:
+def _pump_streams(selector: selectors.DefaultSelector, idle_timeout_seconds: float) -> None:
     """Transfer one chunk at a time on each ready stream until all streams are closed."""
     while selector.get_map():
         ready = selector.select(idle_timeout_seconds)
         if not ready:
-            raise DeadlinePassed
+            raise ProgramTimeout
         for key, _ in ready:
             if not next(key.data, False):
                 selector.unregister(key.fileobj)
                 key.fileobj.close()  # type: ignore[union-attr]  # only file objects are registered
 
 
-def _taking(stream: IO[bytes], write: Write) -> Iterator[bool]:
-    while data := os.read(stream.fileno(), _PIECE_BYTES):
+def _pump_output(stream: IO[bytes], write: Write) -> Iterator[bool]:
+    while data := os.read(stream.fileno(), _PIPE_CHUNK_BYTES):
         write(data)
         yield True
 
 
-def _feeding(stdin: IO[bytes], chunks: Iterator[bytes], input_consumed: threading.Event) -> Iterator[bool]:
+def _pump_input(stdin: IO[bytes], chunks: Iterator[bytes], input_consumed: threading.Event) -> Iterator[bool]:
     os.set_blocking(stdin.fileno(), False)
     for chunk in chunks:
         remaining = memoryview(chunk)
         while remaining:
             try:
-                remaining = remaining[os.write(stdin.fileno(), remaining[:_PIECE_BYTES]) :]
+                remaining = remaining[os.write(stdin.fileno(), remaining[:_PIPE_CHUNK_BYTES]) :]
             except BlockingIOError:
                 pass
             except BrokenPipeError:
@@ -289,7 +289,7 @@ def _feeding(stdin: IO[bytes], chunks: Iterator[bytes], input_consumed: threadin
     input_consumed.set()
 
 
-def tell_person(text: str) -> None:
+def write_to_terminal(text: str) -> None:
     """Write text to stderr if stderr is a terminal."""
     if sys.stderr is not None and sys.stderr.isatty():
         with contextlib.suppress(OSError):
@@ -308,7 +308,7 @@ def start_child(
     fork and exec is unsafe with gRPC's threads. Linux sends the signal when the parent *thread* exits, so all children
     are started from one thread that lives as long as the interpreter.
     """
-    launcher = [sys.executable, "-I", "-S", "-c", _BECOME, str(os.getpid()), *map(str, command)]
+    launcher = [sys.executable, "-I", "-S", "-c", _LAUNCHER_SCRIPT, str(os.getpid()), *map(str, command)]
     return _starter.submit(start_detached, launcher, log, environ).result()
 
 
@@ -334,7 +334,7 @@ def log_tail(log: Path, *, lines: int = 20) -> str:
     """Return the last lines of a log file, or an empty string if it cannot be read."""
     try:
         with log.open("rb") as file:
-            file.seek(max(0, file.seek(0, os.SEEK_END) - _LOG_BYTES))
+            file.seek(max(0, file.seek(0, os.SEEK_END) - _LOG_TAIL_BYTES))
             return "\n".join(file.read().decode(errors="replace").splitlines()[-lines:])
     except OSError:
         return ""
@@ -351,11 +351,11 @@ def free_ports(count: int, *, environ: Mapping[str, str] | None = None) -> list[
         environ = os.environ
     first, _, last = environ.get("ETCD_DR_TEST_PORTS", "").partition("-")
     ports = range(int(first), int(last) + 1) if last else _PORTS
-    candidates = sorted(random.sample(ports, len(ports)), key=_given_ports.__contains__)
+    candidates = sorted(random.sample(ports, len(ports)), key=_allocated_ports.__contains__)
     chosen = list(itertools.islice(filter(_is_free, candidates), count))
     if len(chosen) < count:
         raise OSError(f"not enough free ports between {ports.start} and {ports.stop} ({count} required)")
-    _given_ports.update(chosen)
+    _allocated_ports.update(chosen)
     return chosen
 
 

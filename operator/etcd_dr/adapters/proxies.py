@@ -25,23 +25,23 @@ def proxy_for(url: str) -> str | None:
     no_proxy_entries = proxies.get("no", "").replace(",", " ").split()
     if not proxy or proxy_bypass(parts.netloc.rpartition("@")[2]):
         return None
-    if any(is_named(host, port, by=entry) for entry in no_proxy_entries):
+    if any(matches_no_proxy(host, port, entry=entry) for entry in no_proxy_entries):
         return None
     return proxy if "://" in proxy else f"http://{proxy.removeprefix('//')}"
 
 
-def is_named(host: str, port: int | None, *, by: str) -> bool:
+def matches_no_proxy(host: str, port: int | None, *, entry: str) -> bool:
     """Return whether a host matches a NO_PROXY entry.
 
     `host` must be lowercase and have no brackets. The entry is an IP address, a network or a hostname with wildcards,
     and it may include a port.
     """
     try:
-        return ip_address(host) in ip_network(by.strip("[]"), strict=False)
+        return ip_address(host) in ip_network(entry.strip("[]"), strict=False)
     except ValueError:  # the host or the entry is a hostname, or the entry has a port
-        name, colon, entry_port = by.lower().rpartition(":")
+        name, colon, entry_port = entry.lower().rpartition(":")
         if not colon or not entry_port.isdigit():
-            name = by.lower()
+            name = entry.lower()
         elif int(entry_port) != port:
             return False
         return fnmatchcase(host, name.strip("[]"))

@@ -21,17 +21,17 @@ from threading import Event
 
 from etcd_dr.adapters.early_copies import finish_copy
 from etcd_dr.adapters.etcd_programs import choose_program
-from etcd_dr.adapters.local_files import copy_file, sync_directory, translated
-from etcd_dr.adapters.programs import Completed, run_program
-from etcd_dr.boltdb.single_pages import IN_BUCKET, MAGIC, PAGE_HEADER, VERSION, fnv1a
-from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.database import DATABASE
-from etcd_dr.domain.etcd_version import EtcdVersion, plain_environment, restore_tool
+from etcd_dr.adapters.local_files import copy_file, sync_directory, translate_file_errors
+from etcd_dr.adapters.programs import ProgramResult, run_program
+from etcd_dr.boltdb.single_pages import BUCKET_HEADER, MAGIC, PAGE_HEADER, VERSION, fnv1a
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.database import MEMBER_DATABASE_PATH
+from etcd_dr.domain.etcd_version import EtcdVersion, restore_tool, without_etcd_variables
 from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.errors import EtcdDrError, FileUnreadable, LocalStorageFull, SnapshotDamaged, ToolFailed, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
-from etcd_dr.ports.programs import EtcdProgram, EtcdPrograms, RestoreOrder, find_restore_tools
+from etcd_dr.ports.programs import EtcdProgram, EtcdPrograms, MemberRestoreRequest, find_restore_tools
 
 _FLUSH_EVERY_SECONDS = 0.05
 _PAGE_BYTES = 4096
@@ -43,14 +43,14 @@ _ROOT_PAGE = 3
 _PAGE_COUNT = 4
 _META_HEAD = struct.Struct("<IIIIQQQQQ")  # magic, version, page size, flags, root, sequence, freelist, pages, txid
 _ELEMENT = struct.Struct("<IIII")  # flags, key offset, key size, value size
-_NO_ROOM = ("no space left on device", "disk quota exceeded", "file too large")
+_DISK_FULL_PHRASES = ("no space left on device", "disk quota exceeded", "file too large")
 _TAIL_CHARACTERS = 2000
-_FREE_SPACE = "Free disk space. A restore needs space for the database, plus 64 MB for the write-ahead log."
-_SHARES_UP_TO = (3, 7)
+_DISK_SPACE_HINT = "Free disk space. A restore needs space for the database, plus 64 MB for the write-ahead log."
+_MAX_SHARED_DATABASE_VERSION = (3, 7)
 """The newest etcd minor version whose restored WAL is known to be independent of the database content."""
 # Output that indicates a damaged database, from bbolt's errors.go and the panics in page.go, tx.go and freelist.go. A
 # file that is shorter than its meta page claims causes a memory fault.
-_BROKEN_FILE = (
+_DAMAGED_FILE_PHRASES = (
     "invalid database",
     "checksum error",
     "file size too small",
@@ -77,23 +77,23 @@ class EtcdutlRestorer:
     def version_for(self, server: EtcdVersion | None, *, must_bump: bool = False) -> EtcdVersion:
         return self._tool(server, must_bump=must_bump).version
 
-    def restore(self, order: RestoreOrder, *, server: EtcdVersion | None, cancellation: Cancellation) -> None:
-        tool = self._tool(server, must_bump=order.bump_revision > 0)
-        _check_source(order.source)
-        prefix = f".{order.data_dir.name}.restoring-"
-        _make_way(order.data_dir, unfinished=prefix)
-        temporary_dir = order.data_dir.with_name(f"{prefix}{secrets.token_hex(4)}")
+    def restore(self, request: MemberRestoreRequest, *, server: EtcdVersion | None, cancellation: Cancellation) -> None:
+        tool = self._tool(server, must_bump=request.bump_revision > 0)
+        _check_source(request.source)
+        prefix = f".{request.data_dir.name}.restoring-"
+        _prepare_destination(request.data_dir, temporary_prefix=prefix)
+        temporary_dir = request.data_dir.with_name(f"{prefix}{secrets.token_hex(4)}")
         try:
-            if not _run_sharing(tool, order, into=temporary_dir, cancellation=cancellation):
-                for copy in order.early_copies:  # free their disk space for the restore
+            if not _restore_with_shared_database(tool, request, into=temporary_dir, cancellation=cancellation):
+                for copy in request.early_copies:  # free their disk space for the restore
                     copy.unlink(missing_ok=True)
-                with _flushed_meanwhile(temporary_dir / DATABASE, place=order.data_dir.parent):
-                    _run(tool, order, into=temporary_dir, cancellation=cancellation)
+                with _flush_in_background(temporary_dir / MEMBER_DATABASE_PATH, directory=request.data_dir.parent):
+                    _run_restore_tool(tool, request, into=temporary_dir, cancellation=cancellation)
                 if not tool.version.has_etcdutl:
-                    _list_new_members(order, temporary_dir / DATABASE)
+                    _write_member_list(request, temporary_dir / MEMBER_DATABASE_PATH)
             temporary_dir.chmod(0o700)
-            temporary_dir.rename(order.data_dir)
-            sync_directory(order.data_dir.parent)
+            temporary_dir.rename(request.data_dir)
+            sync_directory(request.data_dir.parent)
         except BaseException:
             shutil.rmtree(temporary_dir, ignore_errors=True)
             raise
@@ -103,13 +103,13 @@ class EtcdutlRestorer:
             find_restore_tools(self._programs),
             server,
             name=restore_tool(server),
-            places=self._programs.places,
+            search_locations=self._programs.search_locations,
             must_bump=must_bump,
         )
 
 
 @contextlib.contextmanager
-def _flushed_meanwhile(database: Path, *, place: Path) -> Iterator[None]:
+def _flush_in_background(database: Path, *, directory: Path) -> Iterator[None]:
     """Flush the database periodically in the background, so that disk writes overlap with the restore tool's work."""
     stop = Event()
 
@@ -124,34 +124,36 @@ def _flushed_meanwhile(database: Path, *, place: Path) -> Iterator[None]:
             yield
         finally:
             stop.set()
-    with translated(place, next_step=_FREE_SPACE):
+    with translate_file_errors(directory, next_step=_DISK_SPACE_HINT):
         flushing.result()  # a write error reported to the flush thread may never reach the tool (fsync(2))
 
 
-def _run_sharing(tool: EtcdProgram, request: RestoreOrder, *, into: Path, cancellation: Cancellation) -> bool:
+def _restore_with_shared_database(
+    tool: EtcdProgram, request: MemberRestoreRequest, *, into: Path, cancellation: Cancellation
+) -> bool:
     """Create a data directory that reuses another member's restored database. Return False if a full restore is needed.
 
     The tool restores an empty snapshot to generate the WAL and the Raft snapshot. In etcd 3.4 to 3.7, these files
     depend only on the member names, peer URLs and cluster token (tests/real/test_shared_restore.py).
     """
-    if request.database is None or tool.version.minor_line > _SHARES_UP_TO:
+    if request.database is None or tool.version.major_minor > _MAX_SHARED_DATABASE_VERSION:
         return False
     empty = into.with_name(f"{into.name}.empty")
     parent = request.data_dir.parent
     try:
-        with translated(parent, next_step=_FREE_SPACE):
+        with translate_file_errors(parent, next_step=_DISK_SPACE_HINT):
             empty.write_bytes(empty_snapshot())
-        _run(tool, replace(request, source=empty, bump_revision=0), into=into, cancellation=cancellation)
+        _run_restore_tool(tool, replace(request, source=empty, bump_revision=0), into=into, cancellation=cancellation)
     except (SnapshotDamaged, ToolFailed):
         shutil.rmtree(into, ignore_errors=True)
         return False
     finally:
         empty.unlink(missing_ok=True)
-    database = into / DATABASE
-    with translated(parent, next_step=_FREE_SPACE):
+    database = into / MEMBER_DATABASE_PATH
+    with translate_file_errors(parent, next_step=_DISK_SPACE_HINT):
         database.unlink()
         check = partial(raise_if_cancelled, cancellation)
-        if _take_one(request.early_copies, database):
+        if _claim_early_copy(request.early_copies, database):
             finish_copy(request.database, database, check=check)
         else:
             copy_file(request.database, database, check=check, may_link=request.may_link)
@@ -159,7 +161,7 @@ def _run_sharing(tool: EtcdProgram, request: RestoreOrder, *, into: Path, cancel
     return True
 
 
-def _take_one(copies: Sequence[Path], destination: Path) -> bool:
+def _claim_early_copy(copies: Sequence[Path], destination: Path) -> bool:
     """Move the first available copy to `destination`, and return whether one was available.
 
     Concurrent restores of other members compete for the same copies.
@@ -177,12 +179,12 @@ def empty_snapshot() -> bytes:
     A new bbolt file has two meta pages, a freelist and an empty leaf (db.go, init). This leaf also has an empty `meta`
     bucket, because etcdutl writes the applied index to that bucket but, since 3.6, does not create it.
     """
-    inline_bucket = IN_BUCKET.pack(0, 0) + PAGE_HEADER.pack(0, _LEAF, 0, 0)
+    inline_bucket = BUCKET_HEADER.pack(0, 0) + PAGE_HEADER.pack(0, _LEAF, 0, 0)
     name = b"meta"
     root = _ELEMENT.pack(1, _ELEMENT.size, len(name), len(inline_bucket)) + name + inline_bucket
     pages = (
-        _meta(0),
-        _meta(1),
+        _meta_page(0),
+        _meta_page(1),
         PAGE_HEADER.pack(_FREELIST_PAGE, _FREELIST, 0, 0),
         PAGE_HEADER.pack(_ROOT_PAGE, _LEAF, 1, 0) + root,
     )
@@ -190,12 +192,12 @@ def empty_snapshot() -> bytes:
     return database + hashlib.sha256(database).digest()
 
 
-def _meta(number: int) -> bytes:
+def _meta_page(number: int) -> bytes:
     head = _META_HEAD.pack(MAGIC, VERSION, _PAGE_BYTES, 0, _ROOT_PAGE, 0, _FREELIST_PAGE, _PAGE_COUNT, number)
     return PAGE_HEADER.pack(number, _META, 0, 0) + head + struct.pack("<Q", fnv1a(head))
 
 
-def _list_new_members(request: RestoreOrder, database: Path) -> None:
+def _write_member_list(request: MemberRestoreRequest, database: Path) -> None:
     """Replace the member list in a restored database with the new cluster's members, as etcdutl does (v3_snapshot.go).
 
     etcdctl before 3.5 leaves the old members in the database. etcd 3.4 and 3.5 ignore that list, but 3.6 trusts it, and
@@ -206,27 +208,34 @@ def _list_new_members(request: RestoreOrder, database: Path) -> None:
 
     _, ids = expected_ids(request.initial_cluster, request.token)
     members = {
-        id_text(ids[name]).encode(): json.dumps({"id": ids[name], "peerURLs": sorted(urls), "name": name}).encode()
+        format_etcd_id(ids[name]).encode(): json.dumps(
+            {"id": ids[name], "peerURLs": sorted(urls), "name": name}
+        ).encode()
         for name, urls in request.initial_cluster.items()
     }
-    with translated(request.data_dir.parent, next_step=_FREE_SPACE), NewRecords(database.parent) as no_changes:
+    with (
+        translate_file_errors(request.data_dir.parent, next_step=_DISK_SPACE_HINT),
+        NewRecords(database.parent) as no_changes,
+    ):
         extend_database(database, no_changes, buckets={b"members": members, b"members_removed": {}})
         with database.open("rb") as file:
             os.fsync(file.fileno())
 
 
-def _run(tool: EtcdProgram, request: RestoreOrder, *, into: Path, cancellation: Cancellation) -> None:
+def _run_restore_tool(
+    tool: EtcdProgram, request: MemberRestoreRequest, *, into: Path, cancellation: Cancellation
+) -> None:
     result = run_program(
         restore_command(tool, request, data_dir=into),
         cancellation=cancellation,
-        environ=plain_environment(os.environ),
-        joins_errors=True,
+        environ=without_etcd_variables(os.environ),
+        merge_stderr=True,
     )
-    if result.status != 0 or not (into / DATABASE).is_file():
-        raise explain(result, order=request, tool=tool, place=str(request.data_dir.parent))
+    if result.status != 0 or not (into / MEMBER_DATABASE_PATH).is_file():
+        raise restore_error(result, request=request, tool=tool, directory=str(request.data_dir.parent))
 
 
-def restore_command(tool: EtcdProgram, request: RestoreOrder, *, data_dir: Path) -> list[str]:
+def restore_command(tool: EtcdProgram, request: MemberRestoreRequest, *, data_dir: Path) -> list[str]:
     """Build the `snapshot restore` command line. Raises UsageError if member names or peer URLs are invalid."""
     members = [(name, url) for name, urls in request.initial_cluster.items() for url in urls]
     names = (request.name, *request.initial_cluster)
@@ -262,7 +271,9 @@ def restore_command(tool: EtcdProgram, request: RestoreOrder, *, data_dir: Path)
     return command
 
 
-def explain(result: Completed, *, order: RestoreOrder, tool: EtcdProgram, place: str) -> EtcdDrError:
+def restore_error(
+    result: ProgramResult, *, request: MemberRestoreRequest, tool: EtcdProgram, directory: str
+) -> EtcdDrError:
     """Return the error for a failed restore into `directory`.
 
     The tools exit with status 1 for every error and 2 for a panic, so the cause is inferred from their output. An
@@ -271,20 +282,21 @@ def explain(result: Completed, *, order: RestoreOrder, tool: EtcdProgram, place:
     output = result.output.decode(errors="replace")
     lowercase_output = output.lower()
     tail = output[-_TAIL_CHARACTERS:]
-    if any(phrase in lowercase_output for phrase in _NO_ROOM):
+    if any(phrase in lowercase_output for phrase in _DISK_FULL_PHRASES):
         return LocalStorageFull(
             "not enough disk space for the restored data directory",
-            subject=place,
-            next_step=_FREE_SPACE,
+            subject=directory,
+            next_step=_DISK_SPACE_HINT,
             context={"output": tail},
         )
-    problem = _problem(lowercase_output, result.status)
+    problem = _describe_damage(lowercase_output, result.status)
     if problem:
         return SnapshotDamaged(
             f"{tool.name} {tool.version} rejected the snapshot: {problem}",
-            subject=str(order.source),
+            subject=str(request.source),
             next_step=hint(
-                "Inspect the snapshot file:", ShellCommand(f"etcd-dr snapshot status {shlex.quote(str(order.source))}")
+                "Inspect the snapshot file:",
+                ShellCommand(f"etcd-dr snapshot status {shlex.quote(str(request.source))}"),
             ),
             context={"output": tail},
         )
@@ -303,7 +315,7 @@ def explain(result: Completed, *, order: RestoreOrder, tool: EtcdProgram, place:
     )
 
 
-def _problem(lowercase_output: str, status: int) -> str:
+def _describe_damage(lowercase_output: str, status: int) -> str:
     """Describe the snapshot damage that the tool's output indicates, or return an empty string if there is none."""
     if "snapshot missing hash" in lowercase_output:  # v3_snapshot.go, copyAndVerifyDB
         return (
@@ -312,7 +324,10 @@ def _problem(lowercase_output: str, status: int) -> str:
         )
     if "expected sha256" in lowercase_output:
         return "SHA-256 checksum mismatch"
-    if any(phrase in lowercase_output for phrase in _BROKEN_FILE) or status in (-signal.SIGBUS, -signal.SIGSEGV):
+    if any(phrase in lowercase_output for phrase in _DAMAGED_FILE_PHRASES) or status in (
+        -signal.SIGBUS,
+        -signal.SIGSEGV,
+    ):
         return "the database is unreadable"
     return ""
 
@@ -326,7 +341,7 @@ def _check_source(source: Path) -> None:
         )
 
 
-def _make_way(data_dir: Path, *, unfinished: str) -> None:
+def _prepare_destination(data_dir: Path, *, temporary_prefix: str) -> None:
     """Delete the leftovers of interrupted restores. Raises UsageError if the data directory exists and is not empty."""
     if not data_dir.parent.is_dir():
         raise UsageError(
@@ -336,7 +351,7 @@ def _make_way(data_dir: Path, *, unfinished: str) -> None:
                 "Create the directory first:", ShellCommand(f"mkdir -p {shlex.quote(str(data_dir.parent))}")
             ),
         )
-    for leftover in data_dir.parent.glob(f"{glob.escape(unfinished)}*"):
+    for leftover in data_dir.parent.glob(f"{glob.escape(temporary_prefix)}*"):
         if leftover.is_dir():
             shutil.rmtree(leftover, ignore_errors=True)
         else:

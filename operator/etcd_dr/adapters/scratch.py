@@ -13,20 +13,26 @@ from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 
-from etcd_dr.adapters.local_files import check_room, megabytes, told_when_full, translated, write_all
+from etcd_dr.adapters.local_files import (
+    check_disk_space,
+    format_megabytes,
+    translate_disk_full,
+    translate_file_errors,
+    write_all,
+)
 from etcd_dr.errors import LocalStorageFull
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.linux import memfd_create
 
-OTHER_SCRATCH_DIR = (
+SCRATCH_FULL_HINT = (
     "Free disk space, or set scratch_dir (ETCD_DR_SCRATCH_DIR) to a directory with more space. With the Helm chart, "
     "increase scratch.sizeLimit."
 )
 _MARGIN_BYTES = 64 << 20
-_GROWTH = 0.05  # the database may have grown since its size was queried
+_GROWTH_ALLOWANCE = 0.05  # the database may have grown since its size was queried
 
 
-class _LockedNames:
+class _SharedScratchArea:
     """Base class for temporary files and directories in a location that several etcd-dr processes may share.
 
     Each entry is locked with flock while in use. The kernel releases the lock when the process exits, so an unlocked
@@ -38,15 +44,15 @@ class _LockedNames:
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
-        self.place = str(directory)
+        self.location = str(directory)
 
     @property
-    def _when_full(self) -> str:
+    def _disk_full_hint(self) -> str:
         location = shlex.quote(str(self._directory))
         return hint(
             "Check the disk usage:",
             ShellCommand(f"du -xhd2 $(findmnt -no TARGET -T {location})"),
-            OTHER_SCRATCH_DIR,
+            SCRATCH_FULL_HINT,
         )
 
     def sweep(self) -> tuple[str, ...]:
@@ -54,20 +60,24 @@ class _LockedNames:
 
     def _sweep(self, kinds: str) -> tuple[str, ...]:
         pattern = re.compile(rf"etcd-dr-({kinds})-[0-9a-f]{{16}}", re.ASCII)
-        with translated(self._directory, next_step=self._when_full):
+        with translate_file_errors(self._directory, next_step=self._disk_full_hint):
             names = sorted(entry.name for entry in os.scandir(self._directory) if pattern.fullmatch(entry.name))
         return tuple(name for name in names if self._remove_if_unused(self._directory / name))
 
-    def _make(self, path: Path) -> int:
+    def _create_entry(self, path: Path) -> int:
         """Create the entry and return its file descriptor.
 
         Raises FileNotFoundError if another process removes the entry before it is opened.
         """
         raise NotImplementedError
 
-    def _make_locked(self, needed_bytes: int, *, for_what: str) -> tuple[int, Path]:
+    def _create_locked_entry(self, needed_bytes: int, *, purpose: str) -> tuple[int, Path]:
         check_space = partial(
-            check_room, self._directory, needed_bytes + _MARGIN_BYTES, for_what=for_what, next_step=self._when_full
+            check_disk_space,
+            self._directory,
+            needed_bytes + _MARGIN_BYTES,
+            purpose=purpose,
+            next_step=self._disk_full_hint,
         )
         try:
             check_space()
@@ -77,9 +87,9 @@ class _LockedNames:
             check_space()
         while True:
             path = self._directory / f"etcd-dr-{self.kind}-{secrets.token_hex(8)}"
-            with translated(self._directory, next_step=self._when_full):
+            with translate_file_errors(self._directory, next_step=self._disk_full_hint):
                 try:
-                    descriptor = self._make(path)
+                    descriptor = self._create_entry(path)
                 except FileNotFoundError:
                     if self._directory.is_dir():
                         continue
@@ -107,16 +117,16 @@ class _LockedNames:
         return False
 
 
-class LocalScratchDirectories(_LockedNames):
+class LocalScratchDirectories(_SharedScratchArea):
     """Provides temporary directories on the local disk. Implements `ScratchDirectories`."""
 
     kind = "room"  # must not change, so that directories left by earlier releases are still cleaned up
 
     @contextmanager
     def open(self, *, expected_bytes: int) -> Iterator[Path]:
-        descriptor, directory = self._make_locked(expected_bytes, for_what="temporary files")
+        descriptor, directory = self._create_locked_entry(expected_bytes, purpose="temporary files")
         try:
-            with told_when_full(self._directory, next_step=self._when_full):
+            with translate_disk_full(self._directory, next_step=self._disk_full_hint):
                 yield directory
         finally:
             shutil.rmtree(directory, ignore_errors=True)
@@ -124,7 +134,7 @@ class LocalScratchDirectories(_LockedNames):
 
     def add_file(self, directory: Path, file: Path) -> Path:
         added = directory / "added"
-        with translated(directory, next_step=self._when_full):
+        with translate_file_errors(directory, next_step=self._disk_full_hint):
             try:
                 os.link(file, added)
             except OSError:  # the file is on another file system, or hard links are unsupported
@@ -132,27 +142,27 @@ class LocalScratchDirectories(_LockedNames):
                 added.chmod(0o600)
         return added
 
-    def _make(self, path: Path) -> int:
+    def _create_entry(self, path: Path) -> int:
         path.mkdir(mode=0o700)
         return os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
 
 
-class DirectoryScratch(_LockedNames):
+class DirectoryScratch(_SharedScratchArea):
     """Provides temporary files in a directory. Implements `ScratchSpace`."""
 
     kind = "scratch"
 
     @contextmanager
-    def create(self, *, expected_bytes: int) -> Iterator[OpenScratch]:
-        expected_bytes = int(expected_bytes * (1 + _GROWTH))
-        descriptor, path = self._make_locked(expected_bytes, for_what="a temporary copy of the database")
+    def create(self, *, expected_bytes: int) -> Iterator[LocalScratchFile]:
+        expected_bytes = int(expected_bytes * (1 + _GROWTH_ALLOWANCE))
+        descriptor, path = self._create_locked_entry(expected_bytes, purpose="a temporary copy of the database")
         try:
-            yield OpenScratch(descriptor, path, self._directory, when_full=self._when_full)
+            yield LocalScratchFile(descriptor, path, self._directory, disk_full_hint=self._disk_full_hint)
         finally:
             path.unlink(missing_ok=True)
             os.close(descriptor)
 
-    def _make(self, path: Path) -> int:
+    def _create_entry(self, path: Path) -> int:
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_CLOEXEC, 0o600)
 
 
@@ -164,15 +174,15 @@ class MemoryScratch:
 
     def __init__(self, *, limit_bytes: int) -> None:
         self._limit_bytes = limit_bytes
-        self.place = f"memory (at most {megabytes(limit_bytes)})"
+        self.location = f"memory (at most {format_megabytes(limit_bytes)})"
 
     @contextmanager
-    def create(self, *, expected_bytes: int) -> Iterator[OpenScratch]:
+    def create(self, *, expected_bytes: int) -> Iterator[LocalScratchFile]:
         if expected_bytes > self._limit_bytes:
             raise LocalStorageFull(
-                f"the database ({megabytes(expected_bytes)}) is too large to keep in memory (limit: "
-                f"{megabytes(self._limit_bytes)})",
-                subject=self.place,
+                f"the database ({format_megabytes(expected_bytes)}) is too large to keep in memory (limit: "
+                f"{format_megabytes(self._limit_bytes)})",
+                subject=self.location,
                 next_step="Set `scratch: true` to use a scratch directory instead. If the default directory does "
                 "not have enough space, also set scratch_dir.",
                 context={"limit_bytes": self._limit_bytes, "needed_bytes": expected_bytes},
@@ -180,7 +190,7 @@ class MemoryScratch:
         descriptor = memfd_create("etcd-dr-scratch")
         path = Path(f"/proc/self/fd/{descriptor}")
         try:
-            yield OpenScratch(descriptor, path, path, when_full=OTHER_SCRATCH_DIR)
+            yield LocalScratchFile(descriptor, path, path, disk_full_hint=SCRATCH_FULL_HINT)
         finally:
             os.close(descriptor)
 
@@ -188,19 +198,19 @@ class MemoryScratch:
         return ()
 
 
-class OpenScratch:
+class LocalScratchFile:
     """An open temporary file. Implements `ScratchFile`."""
 
-    def __init__(self, descriptor: int, path: Path, place: Path, *, when_full: str) -> None:
+    def __init__(self, descriptor: int, path: Path, location: Path, *, disk_full_hint: str) -> None:
         self._descriptor = descriptor
         self.path = path
-        self._place = place
-        self._when_full = when_full
+        self._location = location
+        self._disk_full_hint = disk_full_hint
 
     def append(self, data: bytes | bytearray | memoryview) -> None:
-        with translated(self._place, next_step=self._when_full):
+        with translate_file_errors(self._location, next_step=self._disk_full_hint):
             write_all(self._descriptor, data)
 
     def read_at(self, offset: int, count_bytes: int) -> bytes:
-        with translated(self._place, next_step=self._when_full):
+        with translate_file_errors(self._location, next_step=self._disk_full_hint):
             return os.pread(self._descriptor, count_bytes, offset)

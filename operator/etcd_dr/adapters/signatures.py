@@ -19,24 +19,24 @@ from threading import Lock
 from typing import TYPE_CHECKING
 
 from etcd_dr.adapters.context import NoEvents
-from etcd_dr.adapters.local_files import read_named
-from etcd_dr.adapters.sshsig import SshSignature, armored
+from etcd_dr.adapters.local_files import read_user_file
+from etcd_dr.adapters.sshsig import SshSignature, to_armor
 from etcd_dr.domain.signatures import (
     KEY_TYPES,
-    NAMESPACE,
-    NOT_ASKED,
+    SIGNATURE_NAMESPACE_PREFIX,
+    SIGNATURE_NOT_CHECKED,
     UNSIGNED,
+    SignatureCheck,
+    SignatureStatus,
     SignedRecord,
     Signer,
-    Standing,
-    Vouching,
     fingerprint,
 )
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import ConfigError, EtcdDrError, FileUnreadable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import EventSink
-from etcd_dr.ports.signatures import MAKE_ONE, JudgedObject, no_signing_key
+from etcd_dr.ports.signatures import CREATE_SIGNING_KEY_HINT, CachedSignatureCheck, no_signing_key_error
 
 if TYPE_CHECKING:
     # `snapshot list` avoids loading cryptography's key serialization and the configuration models.
@@ -44,7 +44,7 @@ if TYPE_CHECKING:
     from etcd_dr.config.model import TrustSection
 
 
-_ALLOWED = re.compile(
+_ALLOWED_SIGNERS_LINE = re.compile(
     rf"(?P<names>\S+)\s+(?:(?P<options>.*\S)\s+)?(?P<key>(?:{'|'.join(map(re.escape, KEY_TYPES))})\s+\S+)"
 )
 
@@ -58,79 +58,85 @@ class SshSignatures:
     def __init__(self, section: TrustSection, events: EventSink) -> None:
         self._section = section
         self._events = events
-        self._listed = {signer.key: signer.name for signer in listed_signers(section)}
-        self.judged: dict[str, JudgedObject] = {}
-        self._reading = Lock()
+        self._configured_names = {signer.key: signer.name for signer in load_configured_signers(section)}
+        self.check_cache: dict[str, CachedSignatureCheck] = {}
+        self._key_lock = Lock()
         self._is_key_loaded = False
         self._loaded_key: SigningKey | None = None
 
     @property
-    def are_asked_for(self) -> bool:
-        return self._section.is_asked_for
+    def are_required(self) -> bool:
+        return self._section.has_signers
 
     @property
-    def own_key(self) -> str:
-        return self._key.public if self._key is not None else ""
+    def public_key(self) -> str:
+        return self._key.public_key if self._key is not None else ""
 
-    def try_out(self) -> None:
-        if self._key is not None and not self._key.public.startswith("sk-"):
+    def check_can_sign(self) -> None:
+        if self._key is not None and not self._key.public_key.startswith("sk-"):
             self._key.sign(b"", namespace="etcd-dr-try-out")
 
-    def sign(self, record: bytes, *, place: str) -> bytes:
+    def sign(self, record: bytes, *, record_path: str) -> bytes:
         if self._key is None:
             return record
-        return SignedRecord(record, self._key.sign(record, namespace=NAMESPACE + place)).stored()
+        return SignedRecord(
+            record, self._key.sign(record, namespace=SIGNATURE_NAMESPACE_PREFIX + record_path)
+        ).to_bytes()
 
-    def judge(self, record: SignedRecord, *, place: str) -> Vouching:
-        if not self.are_asked_for:
-            return NOT_ASKED
+    def verify(self, record: SignedRecord, *, record_path: str) -> SignatureCheck:
+        if not self.are_required:
+            return SIGNATURE_NOT_CHECKED
         if not record.signature:
             return UNSIGNED
         try:
             signature = SshSignature.parse(record.signature)
             key = signature.key_text
         except ValueError:
-            return Vouching(Standing.BROKEN)
-        if not signature.is_of(record.body, namespace=NAMESPACE + place):
-            return Vouching(Standing.BROKEN)
-        return self.trusts(key) or Vouching(Standing.UNTRUSTED, fingerprint(signature.key), key)
+            return SignatureCheck(SignatureStatus.BROKEN)
+        if not signature.is_valid_for(record.body, namespace=SIGNATURE_NAMESPACE_PREFIX + record_path):
+            return SignatureCheck(SignatureStatus.BROKEN)
+        return self.trusts(key) or SignatureCheck(SignatureStatus.UNTRUSTED, fingerprint(signature.key), key)
 
-    def trusts(self, key: str) -> Vouching | None:
-        if not self.are_asked_for:
-            return NOT_ASKED
-        name = self._listed.get(key) or self._own.get(key)
-        return Vouching(Standing.SIGNED, name, key) if name is not None else None
+    def trusts(self, key: str) -> SignatureCheck | None:
+        if not self.are_required:
+            return SIGNATURE_NOT_CHECKED
+        name = self._configured_names.get(key) or self._local_names.get(key)
+        return SignatureCheck(SignatureStatus.SIGNED, name, key) if name is not None else None
 
-    def known_key(self, record: SignedRecord, *, place: str) -> str:
-        if self.are_asked_for:
-            check = self.judge(record, place=place)
-            return check.key if check.standing is Standing.SIGNED else ""
+    def known_key(self, record: SignedRecord, *, record_path: str) -> str:
+        if self.are_required:
+            check = self.verify(record, record_path=record_path)
+            return check.key if check.status is SignatureStatus.SIGNED else ""
         try:
             signature = SshSignature.parse(record.signature)
-            is_local_key = signature.key_text == self.own_key
+            is_local_key = signature.key_text == self.public_key
         except ValueError:
             return ""
-        return self.own_key if is_local_key and signature.is_of(record.body, namespace=NAMESPACE + place) else ""
+        return (
+            self.public_key
+            if is_local_key and signature.is_valid_for(record.body, namespace=SIGNATURE_NAMESPACE_PREFIX + record_path)
+            else ""
+        )
 
     def sign_file(self, body: bytes, *, purpose: str) -> str:
         if self._key is None:
-            raise no_signing_key()
-        return armored(self._key.sign(body, namespace=purpose))
+            raise no_signing_key_error()
+        return to_armor(self._key.sign(body, namespace=purpose))
 
     @cached_property
-    def _own(self) -> dict[str, str]:
+    def _local_names(self) -> dict[str, str]:
         """A mapping from the local public key to its signer name, or an empty mapping if the key is unavailable.
 
         Errors and warnings about the key are suppressed, because they are irrelevant to read-only commands.
         """
         with suppress(EtcdDrError):
-            if (signer := own_signer(self._section, NoEvents())) is not None:
+            if (signer := load_local_signer(self._section, NoEvents())) is not None:
                 return {signer.key: signer.name}
         return {}
 
     @property
     def _key(self) -> SigningKey | None:
-        with self._reading:  # threads share one key object, so the user is prompted for a passphrase only once
+        with self._key_lock:  # threads share one key object, so the user is prompted for a passphrase only once
             if not self._is_key_loaded:
                 self._loaded_key = self._read_key()
                 self._is_key_loaded = True
@@ -150,7 +156,7 @@ class SshSignatures:
             return None
 
 
-def own_signer(section: TrustSection, events: EventSink) -> Signer | None:
+def load_local_signer(section: TrustSection, events: EventSink) -> Signer | None:
     """Return the signer for the local signing key, or None if no key is configured.
 
     Raises FileUnreadable if the key cannot be loaded.
@@ -159,10 +165,10 @@ def own_signer(section: TrustSection, events: EventSink) -> Signer | None:
         return None
     from etcd_dr.adapters.signing_key import read_signing_key  # noqa: PLC0415 - loads more of cryptography
 
-    return named_signer(read_signing_key(section.signing_key, events=events).public, section.signing_key)
+    return signer_for_key(read_signing_key(section.signing_key, events=events).public_key, section.signing_key)
 
 
-def named_signer(public_key: str, path: Path) -> Signer:
+def signer_for_key(public_key: str, path: Path) -> Signer:
     """Return the signer for a public key, taking its name from the key comment in `path` or `path.pub`."""
     for candidate in (path, path.with_name(f"{path.name}.pub")):
         try:
@@ -180,24 +186,24 @@ def trusted_signers(section: TrustSection | None, events: EventSink) -> tuple[Si
     The result includes the local signing key if it is readable. Raises FileUnreadable or ConfigError if a signers file
     is unusable.
     """
-    if section is None or not section.is_asked_for:
+    if section is None or not section.has_signers:
         return ()
     local = None
     with suppress(FileUnreadable):
-        local = own_signer(section, events)
-    signers_by_key = {signer.key: signer for signer in (local, *listed_signers(section)) if signer is not None}
+        local = load_local_signer(section, events)
+    signers_by_key = {signer.key: signer for signer in (local, *load_configured_signers(section)) if signer is not None}
     return tuple(signers_by_key.values())
 
 
-def listed_signers(section: TrustSection) -> Iterator[Signer]:
+def load_configured_signers(section: TrustSection) -> Iterator[Signer]:
     """Yield the explicitly configured signers. Raises FileUnreadable or ConfigError if a signers file is unusable."""
     yield from map(Signer.parse, section.signers)  # already validated by `TrustSection`
     for path in section.signers_files:
-        yield from _signers_in(path)
+        yield from _read_signers_file(path)
 
 
-def _signers_in(path: Path) -> Iterator[Signer]:
-    body = read_named(
+def _read_signers_file(path: Path) -> Iterator[Signer]:
+    body = read_user_file(
         path,
         "the trusted signers file",
         next_step="Specify a file with one public key per line, such as `ssh-ed25519 AAAA… operator@prod`. "
@@ -209,31 +215,31 @@ def _signers_in(path: Path) -> Iterator[Signer]:
         if line.strip()[:1] in ("", "#"):
             continue
         try:
-            yield Signer.parse(_as_public_line(line.strip()))
+            yield Signer.parse(_to_public_key_line(line.strip()))
         except ValueError as error:
             public_key_hint = hint(
                 "Specify the public key, not the private key. To extract the public key, run:",
                 ShellCommand(f"etcd-dr keygen -y {shlex.quote(str(path))} > signing.key.pub"),
             )
-            next_step = public_key_hint if "PRIVATE KEY" in line else MAKE_ONE
+            next_step = public_key_hint if "PRIVATE KEY" in line else CREATE_SIGNING_KEY_HINT
             raise ConfigError(str(error), subject=f"{path}, line {number}", next_step=next_step) from error
         signer_count += 1
     if not signer_count:
         raise ConfigError(
             "the trusted signers file contains no public keys, so no records in the store can be trusted",
             subject=str(path),
-            next_step=MAKE_ONE,
+            next_step=CREATE_SIGNING_KEY_HINT,
         )
 
 
-def _as_public_line(line: str) -> str:
+def _to_public_key_line(line: str) -> str:
     """Convert an `allowed_signers` line, as used in a break-glass kit, to `.pub` file format.
 
     Other lines are returned unchanged. Raises ValueError if the line has unsupported options that restrict the key.
     """
-    match = None if line.startswith(KEY_TYPES) else _ALLOWED.match(line)
+    match = None if line.startswith(KEY_TYPES) else _ALLOWED_SIGNERS_LINE.match(line)
     if match is None:
         return line
-    if match["options"] not in (None, f'namespaces="{NAMESPACE}*"'):
+    if match["options"] not in (None, f'namespaces="{SIGNATURE_NAMESPACE_PREFIX}*"'):
         raise ValueError("the key has unsupported allowed_signers options (specify the key without options)")
     return f"{match['key']} {match['names']}"

@@ -34,25 +34,25 @@ from cryptography.hazmat.primitives.serialization import (
     load_ssh_private_key,
 )
 
-from etcd_dr.adapters.local_files import in_memory, read_named
-from etcd_dr.adapters.programs import DeadlinePassed, talk_through, tell_person
-from etcd_dr.adapters.sshsig import SshSignature, from_armor, key_text, public_half, sign
+from etcd_dr.adapters.local_files import memory_file, read_user_file
+from etcd_dr.adapters.programs import ProgramTimeout, run_interactive, write_to_terminal
+from etcd_dr.adapters.sshsig import SshSignature, format_public_key, from_armor, parse_private_key_header, sign
 from etcd_dr.domain.signatures import KEY_TYPES, Signer
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import FileUnreadable, ToolFailed, ToolMissing
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import EventSink
-from etcd_dr.ports.signatures import MAKE_ONE
+from etcd_dr.ports.signatures import CREATE_SIGNING_KEY_HINT
 
-PATIENCE_SECONDS = 120.0
+SSH_KEYGEN_TIMEOUT_SECONDS = 120.0
 """The ssh-keygen timeout, which gives the user time to find a hardware key, enter its PIN and touch it."""
-_MOST_BYTES = 1 << 16
-_NO_PRIVATE_HALF = "No private key found"
-_NOBODY_HAS_IT = rf"{_NO_PRIVATE_HALF}|Load key .*: (invalid format|error in libcrypto)"
+_MAX_BYTES = 1 << 16
+_NO_PRIVATE_KEY = "No private key found"
+_KEY_NOT_IN_AGENT = rf"{_NO_PRIVATE_KEY}|Load key .*: (invalid format|error in libcrypto)"
 """Errors for a key that is not in ssh-agent. OpenSSH 8.1 to 9.0 then try to load the public key as a private key."""
 _USE_AGENT = "Add the key to ssh-agent, which prompts for the passphrase only once:"
 _START_AGENT = ShellCommand('eval "$(ssh-agent)"')
-_CAUSES = (
+_SSH_KEYGEN_ERRORS = (
     (
         r"unknown option|invalid option|illegal option",
         "this version of ssh-keygen does not support signing",
@@ -70,14 +70,18 @@ _CAUSES = (
         hint("List the keys in the agent:", ShellCommand("ssh-add -l")),
     ),
 )
-_PRIVATE = re.compile(rb"-----BEGIN ([A-Z ]*)PRIVATE KEY-----.*-----END \1PRIVATE KEY-----", re.DOTALL)
-_OTHERS = (
-    (r"AGE-SECRET-KEY|AGE-PLUGIN|^age1", "the file contains an age encryption key, not a signing key", MAKE_ONE),
-    (r"^ssh-(rsa|dss) ", "RSA and DSA keys are not supported for signing", MAKE_ONE),
+_PRIVATE_KEY_PEM = re.compile(rb"-----BEGIN ([A-Z ]*)PRIVATE KEY-----.*-----END \1PRIVATE KEY-----", re.DOTALL)
+_UNSUPPORTED_KEY_ERRORS = (
+    (
+        r"AGE-SECRET-KEY|AGE-PLUGIN|^age1",
+        "the file contains an age encryption key, not a signing key",
+        CREATE_SIGNING_KEY_HINT,
+    ),
+    (r"^ssh-(rsa|dss) ", "RSA and DSA keys are not supported for signing", CREATE_SIGNING_KEY_HINT),
     (
         r"-cert-v01@",
         "the file contains an SSH certificate instead of a key",
-        hint("Specify the key that the certificate was issued for.", MAKE_ONE),
+        hint("Specify the key that the certificate was issued for.", CREATE_SIGNING_KEY_HINT),
     ),
     (
         r"^PuTTY-User-Key",
@@ -87,37 +91,37 @@ _OTHERS = (
     (
         r"PRIVATE KEY-----",
         "the private key is incomplete",
-        hint("Copy the key again from its source.", MAKE_ONE),
+        hint("Copy the key again from its source.", CREATE_SIGNING_KEY_HINT),
     ),
-    (r"^$", "the signing key file is empty", MAKE_ONE),
+    (r"^$", "the signing key file is empty", CREATE_SIGNING_KEY_HINT),
 )
 
 
 class SshKeygen:
     """A wrapper for the ssh-keygen program. Its methods raise ToolMissing or ToolFailed on failure."""
 
-    def __init__(self, *, patience_seconds: float = PATIENCE_SECONDS) -> None:
-        self._patience_seconds = patience_seconds
+    def __init__(self, *, timeout_seconds: float = SSH_KEYGEN_TIMEOUT_SECONDS) -> None:
+        self._timeout_seconds = timeout_seconds
 
     def sign(self, key: bytes, message: bytes, *, namespace: str, subject: str) -> bytes | None:
         """Return a binary SSHSIG signature, or None if `key` is a public key whose private key is not in ssh-agent."""
-        with in_memory(key) as key_file, in_memory(message) as message_file:
+        with memory_file(key) as key_file, memory_file(message) as message_file:
             arguments = ["-Y", "sign", "-n", namespace, "-f", f"/dev/fd/{key_file}"]
             status, output, stderr = self._run(arguments, stdin=message_file, shared=(key_file,), subject=subject)
         if status == 0:
             with suppress(ValueError):
                 return from_armor(output)
-        if re.search(_NOBODY_HAS_IT if b"PRIVATE KEY" not in key else _NO_PRIVATE_HALF, stderr):
+        if re.search(_KEY_NOT_IN_AGENT if b"PRIVATE KEY" not in key else _NO_PRIVATE_KEY, stderr):
             return None
-        raise _failed(status, stderr, subject=subject)
+        raise _ssh_keygen_error(status, stderr, subject=subject)
 
-    def opened(self, key: bytes, *, subject: str) -> bytes:
+    def decrypt_key(self, key: bytes, *, subject: str) -> bytes:
         """Prompt for the passphrase on the terminal, and return the decrypted private key."""
-        tell_person(
+        write_to_terminal(
             f"The signing key {subject} is protected by a passphrase. Enter it when ssh-keygen prompts for the old "
             "passphrase.\n"
         )
-        with in_memory(key) as key_file, _terminal() as stdin:
+        with memory_file(key) as key_file, _open_terminal() as stdin:
             arguments = ["-p", "-N", "", "-f", f"/dev/fd/{key_file}"]
             status, _, stderr = self._run(arguments, stdin=stdin, shared=(key_file,), subject=subject)
             if status == 0:
@@ -128,7 +132,7 @@ class SshKeygen:
                 subject=subject,
                 next_step=hint(_USE_AGENT, _START_AGENT, ShellCommand(f"ssh-add {shlex.quote(subject)}")),
             )
-        raise _failed(status, stderr, subject=subject)
+        raise _ssh_keygen_error(status, stderr, subject=subject)
 
     def _run(
         self, arguments: Sequence[str], *, stdin: int, shared: tuple[int, ...], subject: str
@@ -147,18 +151,18 @@ class SshKeygen:
         output = bytearray()
 
         def collect_output(data: bytes) -> None:
-            output[:] = (output + data)[-_MOST_BYTES:]
+            output[:] = (output + data)[-_MAX_BYTES:]
 
         try:
-            status, stderr = talk_through(
+            status, stderr = run_interactive(
                 [program, "-q", *arguments],
                 stdin=stdin,
                 write=collect_output,
-                shows=lambda line: "onfirm" in line,
-                patience_seconds=self._patience_seconds,
-                shared=shared,
+                should_display=lambda line: "onfirm" in line,
+                idle_timeout_seconds=self._timeout_seconds,
+                pass_fds=shared,
             )
-        except DeadlinePassed as error:
+        except ProgramTimeout as error:
             raise ToolFailed(
                 "ssh-keygen timed out: ssh-agent or the hardware key is not responding",
                 subject=subject,
@@ -168,7 +172,7 @@ class SshKeygen:
 
 
 @contextmanager
-def _terminal() -> Iterator[int]:
+def _open_terminal() -> Iterator[int]:
     """Yield a file descriptor for the controlling terminal, or for /dev/null if there is no terminal."""
     try:
         descriptor = os.open("/dev/tty", os.O_RDWR | os.O_CLOEXEC)
@@ -180,7 +184,7 @@ def _terminal() -> Iterator[int]:
         os.close(descriptor)
 
 
-def nobody_signs(subject: str) -> ToolFailed:
+def missing_private_key_error(subject: str) -> ToolFailed:
     has_agent = bool(os.environ.get("SSH_AUTH_SOCK"))
     message = (
         "the signing key file contains only a public key, and ssh-agent does not have the matching private key"
@@ -198,8 +202,8 @@ def nobody_signs(subject: str) -> ToolFailed:
     )
 
 
-def _failed(status: int, stderr: str, *, subject: str) -> ToolFailed:
-    for pattern, message, next_step in _CAUSES:
+def _ssh_keygen_error(status: int, stderr: str, *, subject: str) -> ToolFailed:
+    for pattern, message, next_step in _SSH_KEYGEN_ERRORS:
         if re.search(pattern, stderr):
             return ToolFailed(message, subject=subject, next_step=next_step)
     lines = [line.strip() for line in stderr.splitlines() if line.strip()]
@@ -217,50 +221,50 @@ def _manual_signing_hint(key_file: str) -> str:
 class SigningKey(Protocol):
     """A key that can sign messages. `public_key` is in `.pub` file format, without a comment."""
 
-    public: str
+    public_key: str
 
     def sign(self, message: bytes, *, namespace: str) -> bytes:
         """Return a binary SSHSIG signature. Raises ToolMissing or ToolFailed if ssh-keygen is required and fails."""
 
 
-class PlainKey:
+class Ed25519SigningKey:
     """An Ed25519 key without a passphrase."""
 
     def __init__(self, key: Ed25519PrivateKey) -> None:
         self._key = key
-        self.public = _public_text(key)
+        self.public_key = _public_key_text(key)
 
     def sign(self, message: bytes, *, namespace: str) -> bytes:
         return sign(message, self._key, namespace=namespace)
 
 
-class KeyOfProgram:
+class SshKeygenSigningKey:
     """A signing key that is used through ssh-keygen.
 
     `text` is the content of the key file: a private key, a hardware key handle, or the public key of a key in
     ssh-agent.
     """
 
-    def __init__(self, public: str, text: bytes, *, subject: str, program: SshKeygen) -> None:
-        self.public = public
+    def __init__(self, public_key: str, text: bytes, *, subject: str, program: SshKeygen) -> None:
+        self.public_key = public_key
         self._text = text
         self._subject = subject
         self._program = program
-        self._one_at_a_time = Lock()  # a user can confirm only one signature at a time
+        self._lock = Lock()  # a user can confirm only one signature at a time
 
     def sign(self, message: bytes, *, namespace: str) -> bytes:
-        signature = self.signed_or_none(message, namespace=namespace)
+        signature = self.try_sign(message, namespace=namespace)
         if signature is None:
-            raise nobody_signs(self._subject)
+            raise missing_private_key_error(self._subject)
         return signature
 
-    def signed_or_none(self, message: bytes, *, namespace: str) -> bytes | None:
+    def try_sign(self, message: bytes, *, namespace: str) -> bytes | None:
         """Sign like `sign`, but return None if the private key is unavailable."""
-        with self._one_at_a_time:
+        with self._lock:
             blob = self._program.sign(self._text, message, namespace=namespace, subject=self._subject)
         if blob is None:
             return None
-        if not SshSignature.parse(blob).is_of(message, namespace=namespace):
+        if not SshSignature.parse(blob).is_valid_for(message, namespace=namespace):
             raise ToolFailed(
                 "user presence (touch) is required, but the hardware key signed without it",
                 subject=self._subject,
@@ -272,35 +276,35 @@ class KeyOfProgram:
         return blob
 
 
-class LockedKey:
+class EncryptedSigningKey:
     """A private key that is protected by a passphrase.
 
     If ssh-agent does not have the key, the user is prompted once and the decrypted key is kept in memory.
     """
 
-    def __init__(self, public: str, text: bytes, *, subject: str, program: SshKeygen) -> None:
-        self.public = public
+    def __init__(self, public_key: str, text: bytes, *, subject: str, program: SshKeygen) -> None:
+        self.public_key = public_key
         self._text = text
         self._subject = subject
         self._program = program
-        self._agents = KeyOfProgram(public, public.encode() + b"\n", subject=subject, program=program)
-        self._opened: SigningKey | None = None
-        self._one_at_a_time = Lock()
+        self._agent_key = SshKeygenSigningKey(public_key, public_key.encode() + b"\n", subject=subject, program=program)
+        self._decrypted_key: SigningKey | None = None
+        self._lock = Lock()
 
     def sign(self, message: bytes, *, namespace: str) -> bytes:
-        with self._one_at_a_time:
-            if self._opened is None:
-                if (signature := self._agents.signed_or_none(message, namespace=namespace)) is not None:
+        with self._lock:
+            if self._decrypted_key is None:
+                if (signature := self._agent_key.try_sign(message, namespace=namespace)) is not None:
                     return signature
-                text = self._program.opened(self._text, subject=self._subject)
-                self._opened = _private_key(text, subject=self._subject, program=self._program)
-        return self._opened.sign(message, namespace=namespace)
+                text = self._program.decrypt_key(self._text, subject=self._subject)
+                self._decrypted_key = _parse_private_key(text, subject=self._subject, program=self._program)
+        return self._decrypted_key.sign(message, namespace=namespace)
 
 
-def make_pair() -> tuple[str, str]:
+def generate_key_pair() -> tuple[str, str]:
     """Generate an Ed25519 key pair, and return the public and private keys in OpenSSH format."""
     key = Ed25519PrivateKey.generate()
-    return _public_text(key), key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()).decode()
+    return _public_key_text(key), key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption()).decode()
 
 
 def read_signing_key(path: Path, *, events: EventSink, program: SshKeygen | None = None) -> SigningKey:
@@ -308,10 +312,10 @@ def read_signing_key(path: Path, *, events: EventSink, program: SshKeygen | None
 
     Raises FileUnreadable on failure. If the file cannot be opened, the exception's `__cause__` is the OSError.
     """
-    next_step = hint("Specify the path of the signing key with --signing-key FILE.", MAKE_ONE)
-    text = as_utf8(read_named(path, "the signing key", limit_bytes=_MOST_BYTES, next_step=next_step))
-    if _PRIVATE.search(text):
-        _tell_if_others_read(path, events)
+    next_step = hint("Specify the path of the signing key with --signing-key FILE.", CREATE_SIGNING_KEY_HINT)
+    text = as_utf8(read_user_file(path, "the signing key", limit_bytes=_MAX_BYTES, next_step=next_step))
+    if _PRIVATE_KEY_PEM.search(text):
+        _warn_if_readable_by_others(path, events)
     elif path.suffix == ".pub" and path.with_suffix("").is_file():
         return read_signing_key(path.with_suffix(""), events=events, program=program)
     return parse_signing_key(text, subject=str(path), program=program)
@@ -321,21 +325,21 @@ def parse_signing_key(text: bytes, *, subject: str, program: SshKeygen | None = 
     """Parse the content of a key file. Raises FileUnreadable if it is not a supported signing key."""
     text = as_utf8(text).replace(b"\r\n", b"\n")
     program = program or SshKeygen()
-    if _PRIVATE.search(text):
-        return _private_key(text, subject=subject, program=program)
+    if _PRIVATE_KEY_PEM.search(text):
+        return _parse_private_key(text, subject=subject, program=program)
     line = next((line for line in text.decode(errors="replace").splitlines() if line.strip()[:1] not in ("", "#")), "")
     if not line.strip().startswith(KEY_TYPES):
-        raise _other_kind(line, text, subject=subject)
+        raise _unsupported_key_error(line, text, subject=subject)
     try:
         public_key = Signer.parse(line).key
     except ValueError as error:
         raise FileUnreadable(
             str(error), subject=subject, next_step="Copy the public key again from the .pub file."
         ) from error
-    return KeyOfProgram(public_key, public_key.encode() + b"\n", subject=subject, program=program)
+    return SshKeygenSigningKey(public_key, public_key.encode() + b"\n", subject=subject, program=program)
 
 
-def _tell_if_others_read(path: Path, events: EventSink) -> None:
+def _warn_if_readable_by_others(path: Path, events: EventSink) -> None:
     """Log a warning if other users can access the key file.
 
     Like ssh, this checks only files that the current user owns. Kubernetes Secret mounts are owned by root.
@@ -348,24 +352,24 @@ def _tell_if_others_read(path: Path, events: EventSink) -> None:
         )
 
 
-def _private_key(text: bytes, *, subject: str, program: SshKeygen) -> SigningKey:
-    match = _PRIVATE.search(text)
+def _parse_private_key(text: bytes, *, subject: str, program: SshKeygen) -> SigningKey:
+    match = _PRIVATE_KEY_PEM.search(text)
     assert match is not None  # noqa: S101 - guaranteed by the callers
     pem = match[0] + b"\n"
     public_key = None
     is_encrypted = b"ENCRYPTED" in pem
     if match[1] == b"OPENSSH ":
         try:
-            cipher, blob = public_half(base64.b64decode(b"".join(pem.splitlines()[1:-1])))
-            public_key = key_text(blob)
+            cipher, blob = parse_private_key_header(base64.b64decode(b"".join(pem.splitlines()[1:-1])))
+            public_key = format_public_key(blob)
             is_encrypted = cipher != b"none"
         except (ValueError, binascii.Error) as error:
-            raise _broken(subject) from error
-        _refuse_kind(public_key.partition(" ")[0], subject)
+            raise _damaged_key_error(subject) from error
+        _validate_key_type(public_key.partition(" ")[0], subject)
         if is_encrypted:
-            return LockedKey(public_key, pem, subject=subject, program=program)
+            return EncryptedSigningKey(public_key, pem, subject=subject, program=program)
         if not public_key.startswith("ssh-ed25519 "):
-            return KeyOfProgram(public_key, pem, subject=subject, program=program)
+            return SshKeygenSigningKey(public_key, pem, subject=subject, program=program)
     if is_encrypted:
         raise FileUnreadable(
             "passphrase-protected keys are supported only in OpenSSH format",
@@ -377,35 +381,37 @@ def _private_key(text: bytes, *, subject: str, program: SshKeygen) -> SigningKey
     try:
         key = load_pem_private_key(pem, None) if public_key is None else load_ssh_private_key(pem, None)
     except (ValueError, TypeError, UnsupportedAlgorithm) as error:
-        raise _broken(subject) from error
+        raise _damaged_key_error(subject) from error
     if isinstance(key, Ed25519PrivateKey):
-        return PlainKey(key)
-    public_key = _public_text(key)
-    _refuse_kind(public_key.partition(" ")[0], subject)
+        return Ed25519SigningKey(key)
+    public_key = _public_key_text(key)
+    _validate_key_type(public_key.partition(" ")[0], subject)
     # For any other format, ssh-keygen would require an adjacent .pub file.
     text = key.private_bytes(Encoding.PEM, PrivateFormat.OpenSSH, NoEncryption())
-    return KeyOfProgram(public_key, text, subject=subject, program=program)
+    return SshKeygenSigningKey(public_key, text, subject=subject, program=program)
 
 
-def _public_text(key: PrivateKeyTypes) -> str:
+def _public_key_text(key: PrivateKeyTypes) -> str:
     return key.public_key().public_bytes(Encoding.OpenSSH, PublicFormat.OpenSSH).decode()
 
 
-def _broken(subject: str) -> FileUnreadable:
-    return FileUnreadable("the private key is incomplete or damaged", subject=subject, next_step=MAKE_ONE)
+def _damaged_key_error(subject: str) -> FileUnreadable:
+    return FileUnreadable(
+        "the private key is incomplete or damaged", subject=subject, next_step=CREATE_SIGNING_KEY_HINT
+    )
 
 
-def _refuse_kind(key_type: str, subject: str) -> None:
+def _validate_key_type(key_type: str, subject: str) -> None:
     if key_type not in KEY_TYPES:
         raise FileUnreadable(
-            f"keys of type {key_type} are not supported for signing", subject=subject, next_step=MAKE_ONE
+            f"keys of type {key_type} are not supported for signing", subject=subject, next_step=CREATE_SIGNING_KEY_HINT
         )
 
 
-def _other_kind(line: str, text: bytes, *, subject: str) -> FileUnreadable:
+def _unsupported_key_error(line: str, text: bytes, *, subject: str) -> FileUnreadable:
     """Return the error for a file that has no usable signing key. The content may be secret, so it is not quoted."""
     content = text.decode(errors="replace")
-    for pattern, message, next_step in _OTHERS:
+    for pattern, message, next_step in _UNSUPPORTED_KEY_ERRORS:
         if re.search(pattern, line) or (pattern[0] != "^" and re.search(pattern, content)):
             return FileUnreadable(message, subject=subject, next_step=next_step)
-    return FileUnreadable("the file does not contain a signing key", subject=subject, next_step=MAKE_ONE)
+    return FileUnreadable("the file does not contain a signing key", subject=subject, next_step=CREATE_SIGNING_KEY_HINT)

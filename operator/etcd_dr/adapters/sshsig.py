@@ -20,7 +20,7 @@ _VERSION = 1
 _PRIVATE_MAGIC = b"openssh-key-v1\0"
 _DIGESTS = {b"sha256": hashlib.sha256, b"sha512": hashlib.sha512}
 _ARMOR = re.compile(rb"-----BEGIN SSH SIGNATURE-----\s+([A-Za-z0-9+/=\s]+?)\s*-----END SSH SIGNATURE-----")
-_TOUCHED = 0x01
+_USER_PRESENCE_FLAG = 0x01
 
 
 @dataclass(frozen=True, slots=True)
@@ -29,7 +29,7 @@ class SshSignature:
 
     key: bytes
     namespace: bytes
-    digest: bytes
+    hash_algorithm: bytes
     signature: bytes
 
     @classmethod
@@ -37,11 +37,11 @@ class SshSignature:
         """Parse a binary SSHSIG signature. Raises ValueError if it is malformed or unsupported."""
         if blob[:10] != _MAGIC + _VERSION.to_bytes(4, "big"):
             raise ValueError("not a version 1 SSH signature")
-        key, rest = _take(blob[10:])
-        namespace, rest = _take(rest)
-        _, rest = _take(rest)
-        digest, rest = _take(rest)
-        signature, rest = _take(rest)
+        key, rest = _read_string(blob[10:])
+        namespace, rest = _read_string(rest)
+        _, rest = _read_string(rest)
+        digest, rest = _read_string(rest)
+        signature, rest = _read_string(rest)
         if rest or digest not in _DIGESTS:
             raise ValueError("unsupported SSH signature format")
         return cls(key, namespace, digest, signature)
@@ -49,14 +49,14 @@ class SshSignature:
     @property
     def key_text(self) -> str:
         """The public key in `.pub` file format, without a comment. Raises ValueError if the key is malformed."""
-        return key_text(self.key)
+        return format_public_key(self.key)
 
-    def is_of(self, message: bytes, *, namespace: str) -> bool:
+    def is_valid_for(self, message: bytes, *, namespace: str) -> bool:
         """Return whether the embedded public key signed `message` in `namespace`."""
         if self.namespace != namespace.encode():
             return False
         try:
-            _verify(self.key, self.signature, _signed(message, self.namespace, self.digest))
+            _verify(self.key, self.signature, _build_signed_data(message, self.namespace, self.hash_algorithm))
         except (InvalidSignature, ValueError):
             return False
         return True
@@ -64,13 +64,15 @@ class SshSignature:
 
 def sign(message: bytes, key: Ed25519PrivateKey, *, namespace: str) -> bytes:
     """Sign `message` and return the binary SSHSIG signature."""
-    public_key = _string(b"ssh-ed25519") + _string(key.public_key().public_bytes_raw())
-    signature = _string(b"ssh-ed25519") + _string(key.sign(_signed(message, namespace.encode(), b"sha512")))
+    public_key = _encode_string(b"ssh-ed25519") + _encode_string(key.public_key().public_bytes_raw())
+    signature = _encode_string(b"ssh-ed25519") + _encode_string(
+        key.sign(_build_signed_data(message, namespace.encode(), b"sha512"))
+    )
     parts = (public_key, namespace.encode(), b"", b"sha512", signature)
-    return _MAGIC + _VERSION.to_bytes(4, "big") + b"".join(map(_string, parts))
+    return _MAGIC + _VERSION.to_bytes(4, "big") + b"".join(map(_encode_string, parts))
 
 
-def armored(blob: bytes) -> str:
+def to_armor(blob: bytes) -> str:
     """Encode a binary signature in the ASCII-armored format that `ssh-keygen -Y sign` writes."""
     lines = textwrap.fill(base64.b64encode(blob).decode(), 70)
     return f"-----BEGIN SSH SIGNATURE-----\n{lines}\n-----END SSH SIGNATURE-----\n"
@@ -84,26 +86,26 @@ def from_armor(text: bytes) -> bytes:
     return base64.b64decode(match[1])
 
 
-def key_text(blob: bytes) -> str:
+def format_public_key(blob: bytes) -> str:
     """Convert a public key from SSH wire format to `.pub` file format. Raises ValueError if it is malformed."""
-    return f"{_take(blob)[0].decode('ascii')} {base64.b64encode(blob).decode()}"
+    return f"{_read_string(blob)[0].decode('ascii')} {base64.b64encode(blob).decode()}"
 
 
-def public_half(body: bytes) -> tuple[bytes, bytes]:
+def parse_private_key_header(body: bytes) -> tuple[bytes, bytes]:
     """Return the cipher name and public key from an OpenSSH private key.
 
     Both fields are stored unencrypted (PROTOCOL.key). Raises ValueError if the key is malformed.
     """
     if not body.startswith(_PRIVATE_MAGIC):
         raise ValueError("not an OpenSSH private key")
-    cipher, rest = _take(body[len(_PRIVATE_MAGIC) :])
-    _kdf, rest = _take(rest)
-    _options, rest = _take(rest)
-    return cipher, _take(rest[4:])[0]  # skip the key count, which is always 1
+    cipher, rest = _read_string(body[len(_PRIVATE_MAGIC) :])
+    _kdf, rest = _read_string(rest)
+    _options, rest = _read_string(rest)
+    return cipher, _read_string(rest[4:])[0]  # skip the key count, which is always 1
 
 
-def _signed(message: bytes, namespace: bytes, digest: bytes) -> bytes:
-    return _MAGIC + b"".join(map(_string, (namespace, b"", digest, _DIGESTS[digest](message).digest())))
+def _build_signed_data(message: bytes, namespace: bytes, digest: bytes) -> bytes:
+    return _MAGIC + b"".join(map(_encode_string, (namespace, b"", digest, _DIGESTS[digest](message).digest())))
 
 
 def _verify(key: bytes, signature: bytes, signed_data: bytes) -> None:
@@ -111,18 +113,20 @@ def _verify(key: bytes, signature: bytes, signed_data: bytes) -> None:
 
     Raises InvalidSignature if it does not match, and ValueError if the key or signature is malformed or unsupported.
     """
-    key_type, key = _take(key)
-    signature_type, rest = _take(signature)
+    key_type, key = _read_string(key)
+    signature_type, rest = _read_string(signature)
     if signature_type != key_type:
         raise ValueError("the signature type does not match the key type")
-    raw, rest = _take(rest)
+    raw, rest = _read_string(rest)
     if key_type.startswith((b"ecdsa-", b"sk-ecdsa-")):
-        _curve, key = _take(key)
-    point, application = _take(key)
+        _curve, key = _read_string(key)
+    point, application = _read_string(key)
     if key_type.startswith(b"sk-"):
-        if len(rest) != 5 or not rest[0] & _TOUCHED:
+        if len(rest) != 5 or not rest[0] & _USER_PRESENCE_FLAG:
             raise ValueError("the hardware key signature is missing the user presence (touch) flag")
-        signed_data = hashlib.sha256(_take(application)[0]).digest() + rest + hashlib.sha256(signed_data).digest()
+        signed_data = (
+            hashlib.sha256(_read_string(application)[0]).digest() + rest + hashlib.sha256(signed_data).digest()
+        )
     elif rest:
         raise ValueError("unexpected data after the signature")
     if key_type in (b"ssh-ed25519", b"sk-ssh-ed25519@openssh.com"):
@@ -138,19 +142,19 @@ def _verify_ecdsa(point: bytes, signature: bytes, signed_data: bytes) -> None:
     from cryptography.hazmat.primitives.asymmetric import ec, utils  # noqa: PLC0415
     from cryptography.hazmat.primitives.hashes import SHA256  # noqa: PLC0415
 
-    r, rest = _take(signature)
-    s, _ = _take(rest)
+    r, rest = _read_string(signature)
+    s, _ = _read_string(rest)
     der_signature = utils.encode_dss_signature(int.from_bytes(r, "big"), int.from_bytes(s, "big"))
     ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), point).verify(
         der_signature, signed_data, ec.ECDSA(SHA256())
     )
 
 
-def _string(value: bytes) -> bytes:
+def _encode_string(value: bytes) -> bytes:
     return len(value).to_bytes(4, "big") + value
 
 
-def _take(data: bytes) -> tuple[bytes, bytes]:
+def _read_string(data: bytes) -> tuple[bytes, bytes]:
     """Read a length-prefixed SSH string, and return it together with the remaining data."""
     end = 4 + int.from_bytes(data[:4], "big")
     if len(data) < max(4, end):

@@ -13,21 +13,21 @@ from urllib.parse import quote
 
 from etcd_dr.documents.notifications import WebhookDocument
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.operator.notifications import ConditionChange, Item, Notification
-from etcd_dr.domain.text import plain
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.operator.notifications import ConditionChange, Notification, NotificationItem
+from etcd_dr.domain.text import escape_unprintable
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint_parts
 
-_SLACK_CHARACTERS = 1900  # Discord's limit, minus 100 because it rewrites links and bold text
+_SLACK_MAX_CHARACTERS = 1900  # Discord's limit, minus 100 because it rewrites links and bold text
 _SLACK_TITLE_CHARACTERS = 300
 _SLACK_TEXT_CHARACTERS = 450
 _SLACK_HINT_CHARACTERS = 700
 _SLACK_INDENT = " " * 6
 _ENTITIES = {"&": "&amp;", "<": "&lt;", ">": "&gt;"}
 _SLACK_EMOJI = {Severity.CRITICAL: ":red_circle:", Severity.UNKNOWN: ":red_circle:", Severity.WARNING: ":warning:"}
-_PAGERDUTY_SUMMARY = 1024
+_PAGERDUTY_MAX_SUMMARY_CHARACTERS = 1024
 _PAGERDUTY_SEVERITIES = {Severity.CRITICAL: "critical", Severity.UNKNOWN: "error", Severity.WARNING: "warning"}
-_TEAMS_BYTES = 24_000
+_TEAMS_MAX_BYTES = 24_000
 """The maximum card size, with a margin for the data that Teams adds."""
 _TEAMS_RUN_CHARACTERS = 1000
 _TEAMS_COLORS = {Severity.CRITICAL: "attention", Severity.UNKNOWN: "attention", Severity.WARNING: "warning"}
@@ -45,24 +45,24 @@ def slack_body(notification: Notification) -> dict[str, Any]:
     service is unknown, so the text must fit the lowest limit. Discord rejects more than 2,000 code points (webhook
     resource, `content`), while Slack truncates at 40,000.
     """
-    text = f"*{_plain(notification.title, at_most=_SLACK_TITLE_CHARACTERS)}*"
+    text = f"*{_escape_for_slack(notification.title, max_length=_SLACK_TITLE_CHARACTERS)}*"
     for index, item in enumerate(notification.items):
-        extended = f"{text}\n{_lines(item)}"
+        extended = f"{text}\n{_slack_condition(item)}"
         remaining = len(notification.items) - index
-        reserved = len(_rest(remaining - 1)) if remaining > 1 else 0
-        if len(extended) + reserved > _SLACK_CHARACTERS:
-            return {"text": text + _rest(remaining)}
+        reserved = len(_slack_overflow_note(remaining - 1)) if remaining > 1 else 0
+        if len(extended) + reserved > _SLACK_MAX_CHARACTERS:
+            return {"text": text + _slack_overflow_note(remaining)}
         text = extended
     return {"text": text}
 
 
-def _rest(count: int) -> str:
+def _slack_overflow_note(count: int) -> str:
     return f"\n… and {count} more. Run `etcd-dr health` to see all of them."
 
 
-def _lines(item: Item) -> str:
+def _slack_condition(item: NotificationItem) -> str:
     condition = item.condition
-    summary = _plain(item.summary)
+    summary = _escape_for_slack(item.summary)
     if item.change is ConditionChange.RESOLVED:
         return f":white_check_mark: {condition.code}: resolved ({summary})"
     reminder_suffix = " (still firing)" if item.change is ConditionChange.REMINDER else ""
@@ -79,9 +79,9 @@ def _slack_hint(text: str) -> str:
     remaining = _SLACK_HINT_CHARACTERS
     for part in hint_parts(text):
         if isinstance(part, ShellCommand):
-            line = f"`{''.join(_ENTITIES.get(character, character) for character in plain(part.text))}`"
+            line = f"`{''.join(_ENTITIES.get(character, character) for character in escape_unprintable(part.text))}`"
         else:
-            line = _plain(part)
+            line = _escape_for_slack(part)
         if len(line) > remaining:
             lines.append("…")
             break
@@ -90,12 +90,12 @@ def _slack_hint(text: str) -> str:
     return "\n".join(_SLACK_INDENT + line for line in lines)
 
 
-def _plain(text: str, *, at_most: int = _SLACK_TEXT_CHARACTERS) -> str:
+def _escape_for_slack(text: str, *, max_length: int = _SLACK_TEXT_CHARACTERS) -> str:
     """Collapse text to one line, escape it for Slack, and truncate it at a word boundary if it is too long."""
     escaped = [_ENTITIES.get(character, character) for character in " ".join(text.split())]
-    if sum(map(len, escaped)) <= at_most:
+    if sum(map(len, escaped)) <= max_length:
         return "".join(escaped)
-    fitting_count = sum(length < at_most for length in accumulate(map(len, escaped)))
+    fitting_count = sum(length < max_length for length in accumulate(map(len, escaped)))
     truncated = "".join(escaped[:fitting_count])
     return f"{truncated.rpartition(' ')[0] or truncated}…"
 
@@ -115,16 +115,16 @@ def pagerduty_events(notification: Notification, *, routing_key: str) -> list[di
             "summary": notification.title,
             "source": "etcd-dr",
             "severity": "info",
-            "timestamp": exact_time_document(notification.at),
+            "timestamp": format_rfc3339_exact(notification.at),
             "custom_details": {
                 "next_step": "This test confirms that notifications are delivered. You can resolve this incident."
             },
         }
         return [{**sender, "event_action": "trigger", "dedup_key": "etcd-dr/test", "payload": payload}]
-    return [{**sender, **_event(item, cluster=notification.cluster)} for item in notification.items]
+    return [{**sender, **_pagerduty_event(item, cluster=notification.cluster)} for item in notification.items]
 
 
-def _event(item: Item, *, cluster: str) -> dict[str, Any]:
+def _pagerduty_event(item: NotificationItem, *, cluster: str) -> dict[str, Any]:
     condition = item.condition
     identity = hashlib.sha256(json.dumps([cluster, *condition.identity]).encode()).hexdigest()
     dedup_key = f"etcd-dr/{cluster[:63]}/{condition.code[:100]}/{identity[:32]}"
@@ -134,10 +134,10 @@ def _event(item: Item, *, cluster: str) -> dict[str, Any]:
         "event_action": "trigger",
         "dedup_key": dedup_key,
         "payload": {
-            "summary": _shortened(f"{cluster}: {item.summary}", _PAGERDUTY_SUMMARY),
+            "summary": _truncate(f"{cluster}: {item.summary}", _PAGERDUTY_MAX_SUMMARY_CHARACTERS),
             "source": condition.member or cluster,
             "severity": _PAGERDUTY_SEVERITIES.get(condition.severity, "info"),
-            "timestamp": exact_time_document(item.since),
+            "timestamp": format_rfc3339_exact(item.since),
             "component": "etcd",
             "group": cluster,
             "class": condition.code,
@@ -149,7 +149,7 @@ def _event(item: Item, *, cluster: str) -> dict[str, Any]:
     return event
 
 
-def _shortened(text: str, max_length: int) -> str:
+def _truncate(text: str, max_length: int) -> str:
     line = " ".join(text.split())
     return line if len(line) <= max_length else f"{line[: max_length - 1]}…"
 
@@ -162,18 +162,18 @@ def teams_body(notification: Notification) -> dict[str, Any]:
     - Teams limits messages to about 28 KB (Microsoft Teams connector, known limits), but returns HTTP 202 before it
       checks the size. The encoding is not documented, so the size is measured conservatively in UTF-16.
     """
-    blocks = [_text(_run(notification.title, size="medium", weight="bolder"))]
+    blocks = [_rich_text_block(_text_run(notification.title, size="medium", weight="bolder"))]
     for index, item in enumerate(notification.items):
-        extended = [*blocks, *_condition(item)]
+        extended = [*blocks, *_teams_condition(item)]
         remaining = len(notification.items) - index
-        serialized = json.dumps(_message([*extended, _others(remaining)]), ensure_ascii=False)
-        if len(serialized.encode("utf-16-le", "surrogatepass")) > _TEAMS_BYTES:
-            return _message([*blocks, _others(remaining)])
+        serialized = json.dumps(_teams_message([*extended, _teams_overflow_note(remaining)]), ensure_ascii=False)
+        if len(serialized.encode("utf-16-le", "surrogatepass")) > _TEAMS_MAX_BYTES:
+            return _teams_message([*blocks, _teams_overflow_note(remaining)])
         blocks = extended
-    return _message(blocks)
+    return _teams_message(blocks)
 
 
-def _message(blocks: list[dict[str, Any]]) -> dict[str, Any]:
+def _teams_message(blocks: list[dict[str, Any]]) -> dict[str, Any]:
     card = {
         "$schema": "http://adaptivecards.io/schemas/adaptive-card.json",
         "type": "AdaptiveCard",
@@ -185,34 +185,41 @@ def _message(blocks: list[dict[str, Any]]) -> dict[str, Any]:
     return {"type": "message", "attachments": [content]}
 
 
-def _condition(item: Item) -> list[dict[str, Any]]:
+def _teams_condition(item: NotificationItem) -> list[dict[str, Any]]:
     condition = item.condition
     summary = item.summary
     if item.change is ConditionChange.RESOLVED:
-        return [{**_text(_run(condition.code, color="good"), _run(f": resolved ({summary})")), "separator": True}]
+        return [
+            {
+                **_rich_text_block(_text_run(condition.code, color="good"), _text_run(f": resolved ({summary})")),
+                "separator": True,
+            }
+        ]
     reminder_suffix = " (still firing)" if item.change is ConditionChange.REMINDER else ""
-    code = _run(
+    code = _text_run(
         f"{condition.code}{reminder_suffix}", weight="bolder", color=_TEAMS_COLORS.get(condition.severity, "default")
     )
-    blocks = [{**_text(code, _run(f": {summary}")), "separator": True}]
+    blocks = [{**_rich_text_block(code, _text_run(f": {summary}")), "separator": True}]
     for part in hint_parts(condition.next_step):
         if isinstance(part, ShellCommand):
-            blocks.append(_text({"type": "TextRun", "text": plain(part.text), "fontType": "monospace"}))
+            blocks.append(
+                _rich_text_block({"type": "TextRun", "text": escape_unprintable(part.text), "fontType": "monospace"})
+            )
         else:
-            blocks.append(_text(_run(part)))
+            blocks.append(_rich_text_block(_text_run(part)))
     if item.runbook_url:
         address = quote(item.runbook_url, safe=":/?#&=%+,;@~!$*'")
         blocks.append({"type": "TextBlock", "text": f"[runbook]({address})", "spacing": "none"})
     return blocks
 
 
-def _others(count: int) -> dict[str, Any]:
-    return _text(_run(f"… and {count} more. Run `etcd-dr health` to see all of them."))
+def _teams_overflow_note(count: int) -> dict[str, Any]:
+    return _rich_text_block(_text_run(f"… and {count} more. Run `etcd-dr health` to see all of them."))
 
 
-def _text(*runs: dict[str, Any]) -> dict[str, Any]:
+def _rich_text_block(*runs: dict[str, Any]) -> dict[str, Any]:
     return {"type": "RichTextBlock", "inlines": list(runs)}
 
 
-def _run(text: str, **style: str) -> dict[str, Any]:
-    return {"type": "TextRun", "text": _shortened(text, _TEAMS_RUN_CHARACTERS), **style}
+def _text_run(text: str, **style: str) -> dict[str, Any]:
+    return {"type": "TextRun", "text": _truncate(text, _TEAMS_RUN_CHARACTERS), **style}

@@ -29,16 +29,16 @@ from etcd_dr.ports.context import Pause
 
 PAGERDUTY_URL = "https://events.pagerduty.com/v2/enqueue"
 """The endpoint for PagerDuty accounts outside the EU service region."""
-_MOST_ANSWER_BYTES = 200
-_LONGEST_PAUSE_SECONDS = 60
-_NO_URL = "the webhook URL is invalid"
-_TEST = hint("Then send a test notification:", ShellCommand("etcd-dr notify test"))
+_MAX_RESPONSE_BYTES = 200
+_MAX_RETRY_DELAY_SECONDS = 60
+_INVALID_URL_MESSAGE = "the webhook URL is invalid"
+_TEST_HINT = hint("Then send a test notification:", ShellCommand("etcd-dr notify test"))
 _HEADER = re.compile(r"[\w-]+\s*:[\x20-\x7e\t]*", re.ASCII)
 """Matches a valid HTTP header line. It rejects typographic quotes and a `-H` copied from a curl command."""
 _ROUTING_KEY = re.compile(r"[\x21-\x7e]+", re.ASCII)
 
 
-_BODIES = {"slack": slack_body, "teams": teams_body, "generic": generic_body}
+_BODY_BUILDERS = {"slack": slack_body, "teams": teams_body, "generic": generic_body}
 
 
 class Webhook:
@@ -52,7 +52,7 @@ class Webhook:
     def check(self) -> None:
         self._url()
         self._headers()
-        self._authority()
+        self._ca_file()
         self._routing_key()
 
     def deliver(self, notification: Notification) -> None:
@@ -61,11 +61,11 @@ class Webhook:
         routing_key = self._routing_key()
         bodies: Sequence[Mapping[str, Any]]
         if routing_key is None:
-            bodies = [_BODIES[self._section.format](notification)]
+            bodies = [_BODY_BUILDERS[self._section.format](notification)]
         else:
             bodies = pagerduty_events(notification, routing_key=routing_key)
         first_rejection: NotificationRefused | None = None
-        with self._pool(url) as pool:
+        with self._create_pool(url) as pool:
             for body in bodies:
                 try:
                     self._post(pool, url, headers, body, secrets=(url, routing_key or url))
@@ -82,7 +82,10 @@ class Webhook:
         Raises NotificationRefused if the receiver rejects it, and NotificationFailed if all attempts fail.
         """
         retry = Retry(
-            total=self._section.attempts - 1, backoff_factor=1, backoff_max=_LONGEST_PAUSE_SECONDS, allowed_methods=None
+            total=self._section.attempts - 1,
+            backoff_factor=1,
+            backoff_max=_MAX_RETRY_DELAY_SECONDS,
+            allowed_methods=None,
         )
         while True:
             response = None
@@ -92,38 +95,40 @@ class Webhook:
                     "POST", url, json=body, headers=headers, retries=False, redirect=False, preload_content=False
                 )
             except urllib3.exceptions.LocationValueError:
-                raise self._refused(_NO_URL) from None
+                raise self._rejection_error(_INVALID_URL_MESSAGE) from None
             except urllib3.exceptions.HTTPError as error:
                 failure = error
             if response is not None and 200 <= response.status < 300:
                 return
             if response is not None and response.status != 429 and response.status < 500:
-                response_text = _beginning(response)
+                response_text = _read_response_excerpt(response)
                 for secret in secrets:
                     response_text = response_text.replace(secret, "…")
-                raise self._refused(f"the receiver returned HTTP {response.status}", answer=response_text)
+                raise self._rejection_error(
+                    f"the receiver returned HTTP {response.status}", response_text=response_text
+                )
             try:
                 retry = retry.increment("POST", "", response=response, error=failure)
             except urllib3.exceptions.HTTPError:
-                raise self._failed(response, failure) from None  # urllib3's message contains the secret URL
-            self._pause(_pause_seconds(retry, response))
+                raise self._delivery_error(response, failure) from None  # urllib3's message contains the secret URL
+            self._pause(_retry_delay_seconds(retry, response))
 
-    def _pool(self, url: str) -> Any:
+    def _create_pool(self, url: str) -> Any:
         """Create a connection pool for one notification, honoring the proxy environment variables."""
         options: dict[str, Any] = {
             "timeout": urllib3.Timeout(total=self._section.timeout.total_seconds()),
-            "ca_certs": self._authority(),
+            "ca_certs": self._ca_file(),
         }
         try:
             proxy = proxy_for(url)
         except ValueError:
-            raise self._refused(_NO_URL) from None
+            raise self._rejection_error(_INVALID_URL_MESSAGE) from None
         return urllib3.PoolManager(**options) if proxy is None else urllib3.ProxyManager(proxy, **options)
 
-    def _authority(self) -> str | None:
+    def _ca_file(self) -> str | None:
         ca_file = self._section.ca_file
         if ca_file is not None and not ca_file.is_file():
-            raise self._unreadable(ca_file, "no such file")
+            raise self._unreadable_file_error(ca_file, "no such file")
         return str(ca_file) if ca_file is not None else None
 
     def _routing_key(self) -> str | None:
@@ -135,7 +140,9 @@ class Webhook:
             raise ConfigError(
                 "the file does not contain a valid PagerDuty integration key",
                 subject=f"notifications {self.name}: routing_key_file",
-                next_step=hint("The file must contain only an Events API v2 integration key, with no spaces.", _TEST),
+                next_step=hint(
+                    "The file must contain only an Events API v2 integration key, with no spaces.", _TEST_HINT
+                ),
             )
         return key
 
@@ -148,7 +155,7 @@ class Webhook:
             raise ConfigError(
                 "the file does not contain a URL that starts with http:// or https://",
                 subject=f"notifications {self.name}: url_file",
-                next_step=hint("The file must contain only the webhook URL.", _TEST),
+                next_step=hint("The file must contain only the webhook URL.", _TEST_HINT),
             )
         return url
 
@@ -174,25 +181,25 @@ class Webhook:
         try:
             return as_utf8(path.read_bytes()).decode()
         except (OSError, ValueError) as error:
-            raise self._unreadable(path, getattr(error, "strerror", None) or "not a text file") from error
+            raise self._unreadable_file_error(path, getattr(error, "strerror", None) or "not a text file") from error
 
-    def _refused(self, message: str, *, answer: str = "") -> NotificationRefused:
+    def _rejection_error(self, message: str, *, response_text: str = "") -> NotificationRefused:
         return NotificationRefused(
             message,
             subject=f"receiver {self.name}",
-            next_step=hint("Correct the receiver's URL or token.", _TEST),
-            context={"answer": answer.strip()} if answer.strip() else {},
+            next_step=hint("Correct the receiver's URL or token.", _TEST_HINT),
+            context={"answer": response_text.strip()} if response_text.strip() else {},
         )
 
-    def _failed(self, response: Any, failure: Exception | None) -> NotificationFailed:
+    def _delivery_error(self, response: Any, failure: Exception | None) -> NotificationFailed:
         reason = f"the receiver returned HTTP {response.status}" if response is not None else _failure_text(failure)
         return NotificationFailed(
             f"{reason} ({self._section.attempts} attempts)" if self._section.attempts > 1 else reason,
             subject=f"receiver {self.name}",
-            next_step=hint("Check that the receiver is running and reachable from this machine.", _TEST),
+            next_step=hint("Check that the receiver is running and reachable from this machine.", _TEST_HINT),
         )
 
-    def _unreadable(self, path: Path, reason: str) -> FileUnreadable:
+    def _unreadable_file_error(self, path: Path, reason: str) -> FileUnreadable:
         return FileUnreadable(
             f"cannot read the file: {reason}",
             subject=str(path),
@@ -201,19 +208,19 @@ class Webhook:
         )
 
 
-def _beginning(response: Any) -> str:
+def _read_response_excerpt(response: Any) -> str:
     try:
-        return bytes(response.read(_MOST_ANSWER_BYTES)).decode("utf-8", "replace")
+        return bytes(response.read(_MAX_RESPONSE_BYTES)).decode("utf-8", "replace")
     except urllib3.exceptions.HTTPError:
         return ""
 
 
-def _pause_seconds(retry: Any, response: Any) -> float:
+def _retry_delay_seconds(retry: Any, response: Any) -> float:
     try:
         retry_after = retry.get_retry_after(response) if response is not None else None
     except urllib3.exceptions.InvalidHeader:
         retry_after = None
-    return float(min(retry_after if retry_after is not None else retry.get_backoff_time(), _LONGEST_PAUSE_SECONDS))
+    return float(min(retry_after if retry_after is not None else retry.get_backoff_time(), _MAX_RETRY_DELAY_SECONDS))
 
 
 def _failure_text(failure: Exception | None) -> str:

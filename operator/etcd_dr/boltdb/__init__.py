@@ -25,12 +25,12 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
 
-from etcd_dr.boltdb.contents import open_downgrade
+from etcd_dr.boltdb.contents import parse_downgrade_target
 from etcd_dr.boltdb.findings import Findings
 from etcd_dr.boltdb.peek import FileVersions, find_padded_end, records_backwards
 from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
-from etcd_dr.boltdb.source import TrailerCheck, opened
-from etcd_dr.boltdb.worker_pool import WORTHWHILE_BYTES, worker_pool
+from etcd_dr.boltdb.source import TrailerCheck, open_source
+from etcd_dr.boltdb.worker_pool import LARGE_FILE_BYTES, worker_pool
 from etcd_dr.domain.database import Examination, HashKv
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.errors import SnapshotDamaged
@@ -72,13 +72,13 @@ def examine(
     - `scratch` is the directory for temporary files, or None for the system default. If it is full, the check is
       slower.
     """
-    with worker_pool() as pool, opened(source) as source_bytes:
+    with worker_pool() as pool, open_source(source) as source_bytes:
         if check_trailer is None:
-            check_trailer = source_bytes.size < WORTHWHILE_BYTES
+            check_trailer = source_bytes.size < LARGE_FILE_BYTES
         if with_usage is None:
-            with_usage = source_bytes.size < WORTHWHILE_BYTES
+            with_usage = source_bytes.size < LARGE_FILE_BYTES
         pool.prepare(source_bytes, processes=1 if with_usage else workers, has_threads=check_trailer, scratch=scratch)
-        with TrailerCheck(source_bytes, wanted=check_trailer) as trailer_check:
+        with TrailerCheck(source_bytes, enabled=check_trailer) as trailer_check:
             from etcd_dr.boltdb.examination import WantedResults, examination
 
             findings = Findings()
@@ -90,8 +90,8 @@ def examine(
                 status_hash=status_hash,
                 usage=with_usage,
             )
-            status = examination(source_bytes, pool, wanted=wanted, findings=findings, stop=stop)
-        trailer = trailer_check.outcome(stop)
+            status = examination(source_bytes, pool, options=wanted, findings=findings, stop=stop)
+        trailer = trailer_check.result(stop)
         if not trailer.present:
             findings.warning(
                 "trailer.absent",
@@ -123,11 +123,11 @@ def hash_kv(
     Raises SnapshotDamaged, FileUnreadable or RevisionUnavailable. The `reason` in the context of RevisionUnavailable is
     `compacted`, `future` or `inconclusive`.
     """
-    with worker_pool() as pool, opened(source) as source_bytes:
+    with worker_pool() as pool, open_source(source) as source_bytes:
         pool.prepare(source_bytes, processes=workers, scratch=scratch)
-        from etcd_dr.boltdb.examination import hash_kv_of
+        from etcd_dr.boltdb.examination import read_hash_kv
 
-        return hash_kv_of(source_bytes, pool, revision=revision, compact_revision=compact_revision, stop=stop)
+        return read_hash_kv(source_bytes, pool, revision=revision, compact_revision=compact_revision, stop=stop)
 
 
 def iter_records(source: Source, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -140,10 +140,10 @@ def iter_records(source: Source, bucket: bytes) -> Iterator[tuple[bytes, bytes]]
 
 def placed_records(source: Source, bucket: bytes) -> Iterator[tuple[bytes, bytes, int]]:
     """Yield (key, value, file offset of the value) for each record of a top-level bucket."""
-    with opened(source) as source_bytes:
-        from etcd_dr.boltdb.queries import records_of
+    with open_source(source) as source_bytes:
+        from etcd_dr.boltdb.queries import iter_bucket_records
 
-        yield from records_of(source_bytes, bucket)
+        yield from iter_bucket_records(source_bytes, bucket)
 
 
 def end_of_downgrade(source: Source) -> tuple[int, bytes] | None:
@@ -152,8 +152,8 @@ def end_of_downgrade(source: Source) -> tuple[int, bytes] | None:
     etcd 3.5 does not start while such a downgrade is recorded. Raises SnapshotDamaged or FileUnreadable.
     """
     for key, value, offset in placed_records(source, b"cluster"):
-        target = EtcdVersion.parse(open_downgrade(value) or "") if key == b"downgrade" else None
-        if target is not None and target.minor_line < (3, 5):
+        target = EtcdVersion.parse(parse_downgrade_target(value) or "") if key == b"downgrade" else None
+        if target is not None and target.major_minor < (3, 5):
             return offset, b'{"target-version":"","enabled":false}'.ljust(len(value))
     return None
 
@@ -166,7 +166,7 @@ def records_with(
     Each record is valid until the next iteration. Raises SnapshotDamaged or FileUnreadable. See `examine` for `scratch`
     and `stop`.
     """
-    with opened(source) as source_bytes:
+    with open_source(source) as source_bytes:
         from etcd_dr.boltdb.queries import find_records
 
         yield from find_records(source_bytes, words, scratch=scratch, stop=stop)
@@ -180,11 +180,11 @@ def living_records(
     Compared with `FileVersions.live`, this takes longer to yield the first record, but uses bounded memory. Each record
     is valid until the next iteration. Raises SnapshotDamaged or FileUnreadable. See `examine` for `scratch` and `stop`.
     """
-    with worker_pool() as pool, opened(source) as source_bytes:
+    with worker_pool() as pool, open_source(source) as source_bytes:
         pool.prepare(source_bytes, processes=1, scratch=scratch)
-        from etcd_dr.boltdb.queries import living_records_of
+        from etcd_dr.boltdb.queries import iter_live_records
 
-        yield from living_records_of(source_bytes, pool, stop=stop)
+        yield from iter_live_records(source_bytes, pool, stop=stop)
 
 
 def padded_end(path: Path) -> int | None:
@@ -199,7 +199,7 @@ def newest_records(source: Source) -> Iterator[tuple[bytes, bytes]]:
     Pages are read on demand, so the first few thousand records take milliseconds regardless of the file size. The file
     must have passed `examine`. Raises SnapshotDamaged or FileUnreadable.
     """
-    with _read_by_pages(source) as read_at:
+    with _open_reader(source) as read_at:
         for key, record in records_backwards(read_at):
             yield key, bytes(record)
 
@@ -211,13 +211,13 @@ def open_versions(source: Source, *, in_place: bool = True) -> Iterator[FileVers
     With `in_place`, pages stay mapped after they are read. Otherwise they are copied, and each record keeps its page in
     memory. Raises SnapshotDamaged or FileUnreadable, including from within the `with` block.
     """
-    with _read_by_pages(source, in_place=in_place) as read_at:
+    with _open_reader(source, in_place=in_place) as read_at:
         yield FileVersions(read_at)
 
 
 @contextmanager
-def _read_by_pages(source: Source, *, in_place: bool = True) -> Iterator[ReadAt]:
-    with opened(source) as source_bytes:
+def _open_reader(source: Source, *, in_place: bool = True) -> Iterator[ReadAt]:
+    with open_source(source) as source_bytes:
         view = source_bytes.view[: source_bytes.data_size]
 
         def read_in_place(offset: int, count: int) -> memoryview:

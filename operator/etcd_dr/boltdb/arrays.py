@@ -19,17 +19,17 @@ class Image:
         self.size = len(view)
         self.data_size = data_size
         """The size in bytes, excluding the trailer."""
-        self._pieces: dict[int, NDArray[np.void]] = {}
+        self._sliding_views: dict[int, NDArray[np.void]] = {}
 
-    def pieces(self, offsets: Ints, width: int) -> Bytes:
+    def gather(self, offsets: Ints, width: int) -> Bytes:
         """Return a new array with one row of `width` bytes for each offset.
 
         Bytes past the end of the buffer read as zeros. This is only a safeguard, and callers must check page bounds.
         """
         last = self.size - width
         if len(offsets) == 0 or last < 0 or int(offsets.max()) > last:
-            return self._pieces_at_the_end(offsets, width)
-        return self._overlapping(width)[offsets].view(np.uint8).reshape(-1, width)
+            return self._gather_padded(offsets, width)
+        return self._sliding_view(width)[offsets].view(np.uint8).reshape(-1, width)
 
     def gather_aligned(self, offsets: Ints, width: int) -> Bytes:
         """Return one row of `width` bytes for each offset, several times faster than `gather`.
@@ -39,22 +39,22 @@ class Image:
         rows = np.frombuffer(self.view, dtype=f"V{width}", count=self.size // width)
         return rows.take(offsets // width).view(np.uint8).reshape(-1, width)
 
-    def _overlapping(self, width: int) -> NDArray[np.void]:
+    def _sliding_view(self, width: int) -> NDArray[np.void]:
         """Return a zero-copy view whose item `i` is the `width` bytes at offset `i`."""
-        if width not in self._pieces:
-            if len(self._pieces) > 64:
-                self._pieces.clear()
-            self._pieces[width] = np.ndarray(
+        if width not in self._sliding_views:
+            if len(self._sliding_views) > 64:
+                self._sliding_views.clear()
+            self._sliding_views[width] = np.ndarray(
                 (self.size - width + 1,), dtype=f"V{width}", buffer=self.view, strides=(1,)
             )
-        return self._pieces[width]
+        return self._sliding_views[width]
 
-    def _pieces_at_the_end(self, offsets: Ints, width: int) -> Bytes:
+    def _gather_padded(self, offsets: Ints, width: int) -> Bytes:
         rows = np.zeros((len(offsets), width), dtype=np.uint8)
         last = self.size - width
         inner = offsets <= last
         if last >= 0 and inner.any():
-            rows[inner] = self._overlapping(width)[offsets[inner]].view(np.uint8).reshape(-1, width)
+            rows[inner] = self._sliding_view(width)[offsets[inner]].view(np.uint8).reshape(-1, width)
         for row in np.flatnonzero(~inner).tolist():
             tail = self.view[int(offsets[row]) : self.size]
             rows[row, : len(tail)] = np.frombuffer(tail, dtype=np.uint8)

@@ -19,9 +19,17 @@ from dataclasses import dataclass
 import numpy as np
 
 from etcd_dr.boltdb.arrays import Image, Words
-from etcd_dr.boltdb.findings import Findings, shown
+from etcd_dr.boltdb.findings import Findings, format_bytes
 from etcd_dr.boltdb.keys import ByteKeys
-from etcd_dr.boltdb.single_pages import BUCKET_FLAG, FREELIST_FLAG, IN_BUCKET, LEAF_FLAG, PAGE_HEADER, Meta, read_meta
+from etcd_dr.boltdb.single_pages import (
+    BUCKET_FLAG,
+    BUCKET_HEADER,
+    FREELIST_FLAG,
+    LEAF_FLAG,
+    PAGE_HEADER,
+    Meta,
+    read_meta,
+)
 from etcd_dr.boltdb.source import OpenedSource
 from etcd_dr.boltdb.tree import ELEMENT_BYTES, HEADER_BYTES, K, Leaves, Pages, PageSpans, read_elements, walk
 from etcd_dr.boltdb.window import Window
@@ -29,8 +37,8 @@ from etcd_dr.boltdb.window import Window
 _ROOT_BUCKET = "root bucket"
 _MAX_NESTING = 16
 
-_LEAVES_AT_ONCE = 64
-_COUNT_IS_FIRST = 0xFFFF
+_LEAF_BATCH_SIZE = 64
+_EXTENDED_COUNT = 0xFFFF
 """This count means that the first entry holds the actual count (common/page.go, FreelistPageCount)."""
 KEY_BUCKET = b"key"
 
@@ -52,7 +60,7 @@ class Bucket:
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class BucketEntry:
     """A record or a nested bucket. The value of a nested bucket is empty."""
 
     key: bytes
@@ -62,24 +70,26 @@ class Entry:
     """Byte offset of the value in the file."""
 
 
-def _root_buckets(pages: Pages, root: int) -> list[Bucket]:
+def _read_root_buckets(pages: Pages, root: int) -> list[Bucket]:
     """Return the top-level buckets, sorted by name."""
     leaves = walk(pages, root, order=ByteKeys, where=_ROOT_BUCKET)
     buckets = []
-    for entry in entries(pages, leaves, where=_ROOT_BUCKET):
+    for entry in _iter_leaf_entries(pages, leaves, where=_ROOT_BUCKET):
         if entry.bucket is None:
-            pages.findings.error("root.record", f"root bucket, {shown(entry.key)}", "expected a bucket, found a record")
+            pages.findings.error(
+                "root.record", f"root bucket, {format_bytes(entry.key)}", "expected a bucket, found a record"
+            )
         else:
             buckets.append(entry.bucket)
     return buckets
 
 
-def leaves_of(pages: Pages, bucket: Bucket, *, order: type[K]) -> Leaves[K]:
+def read_leaves(pages: Pages, bucket: Bucket, *, order: type[K]) -> Leaves[K]:
     """Return the leaves of a regular or inline bucket."""
     if bucket.root != 0:
         return walk(pages, bucket.root, order=order, where=bucket.where)
-    offset = bucket.offset + IN_BUCKET.size
-    size = bucket.size - IN_BUCKET.size
+    offset = bucket.offset + BUCKET_HEADER.size
+    size = bucket.size - BUCKET_HEADER.size
     count = _inline_count(pages, bucket, offset, size)
     lowest = order.lowest()
     if count is None:
@@ -92,18 +102,18 @@ def leaves_of(pages: Pages, bucket: Bucket, *, order: type[K]) -> Leaves[K]:
     return Leaves(page, lowest, lowest, PageSpans(page, offsets, elements, span))
 
 
-def entries(pages: Pages, leaves: Leaves[ByteKeys], *, where: str) -> Iterator[Entry]:
+def _iter_leaf_entries(pages: Pages, leaves: Leaves[ByteKeys], *, where: str) -> Iterator[BucketEntry]:
     """Yield the entries in the leaves, and report keys that are out of order. `where` identifies the bucket."""
     assert leaves.spans is not None  # noqa: S101 - small buckets are always traversed completely
     last_key = b""
-    for batch_start in range(0, len(leaves), _LEAVES_AT_ONCE):
-        image, part = pages.load(leaves.spans.part(batch_start, batch_start + _LEAVES_AT_ONCE))
+    for batch_start in range(0, len(leaves), _LEAF_BATCH_SIZE):
+        image, part = pages.load(leaves.spans.part(batch_start, batch_start + _LEAF_BATCH_SIZE))
         elements = read_elements(image, part, leaf=True, where=where, findings=pages.findings)
         view = image.view
         file_offset_delta = (leaves.spans.offset[batch_start : batch_start + len(part)] - part.offset).tolist()
         leaf = -1
         for page_index, start, key_size, end, flags in zip(
-            elements.owner.tolist(),
+            elements.page_index.tolist(),
             elements.start.tolist(),
             elements.key_size.tolist(),
             elements.end.tolist(),
@@ -117,17 +127,17 @@ def entries(pages: Pages, leaves: Leaves[ByteKeys], *, where: str) -> Iterator[E
             is_below_fence = leaf + 1 == len(leaves) or key < leaves.fence.values[leaf + 1]
             if not is_ascending or key < low or not is_below_fence:
                 location = f"{where}, page {leaves.page[leaf]}"
-                pages.findings.error("key.order", location, f"key {shown(key)} is out of order")
+                pages.findings.error("key.order", location, f"key {format_bytes(key)} is out of order")
             last_key = key
             page = int(leaves.page[leaf])
             value = view[start + key_size : end]
             value_offset = start + key_size + file_offset_delta[page_index]
-            yield _entry(pages, key, value, flags=flags, start=value_offset, page=page, where=where)
+            yield _decode_entry(pages, key, value, flags=flags, start=value_offset, page=page, where=where)
 
 
-def entries_of(pages: Pages, bucket: Bucket) -> Iterator[Entry]:
+def iter_entries(pages: Pages, bucket: Bucket) -> Iterator[BucketEntry]:
     """Yield the entries of a small bucket, and report keys that are out of order."""
-    return entries(pages, leaves_of(pages, bucket, order=ByteKeys), where=bucket.where)
+    return _iter_leaf_entries(pages, read_leaves(pages, bucket, order=ByteKeys), where=bucket.where)
 
 
 def check_nested(pages: Pages, bucket: Bucket) -> None:
@@ -136,44 +146,50 @@ def check_nested(pages: Pages, bucket: Bucket) -> None:
     while pending:
         nested, depth = pending.pop()
         if depth > _MAX_NESTING:
-            pages.findings.lost(
+            pages.findings.unreadable(
                 "bucket.depth", nested.where, f"buckets are nested more than {_MAX_NESTING} levels deep"
             )
             continue
-        pending.extend((entry.bucket, depth + 1) for entry in entries_of(pages, nested) if entry.bucket is not None)
+        pending.extend((entry.bucket, depth + 1) for entry in iter_entries(pages, nested) if entry.bucket is not None)
 
 
-def _entry(pages: Pages, key: bytes, value: memoryview, *, flags: int, start: int, page: int, where: str) -> Entry:
+def _decode_entry(
+    pages: Pages, key: bytes, value: memoryview, *, flags: int, start: int, page: int, where: str
+) -> BucketEntry:
     if flags & ~BUCKET_FLAG:
         pages.findings.error(
-            "element.flags", f"{where}, page {page}, {shown(key)}", f"invalid element flags {flags:#x}"
+            "element.flags", f"{where}, page {page}, {format_bytes(key)}", f"invalid element flags {flags:#x}"
         )
     if not flags & BUCKET_FLAG:
-        return Entry(key, value, offset=start)
-    location = f"{where}, {shown(key)}" if where != _ROOT_BUCKET else f"bucket {_plain(key)}"
-    if len(value) < IN_BUCKET.size:
-        pages.findings.lost("bucket.malformed", location, f"the bucket header is too short ({len(value)} of 16 bytes)")
-        return Entry(key, pages.image.view[0:0])
-    root, _ = IN_BUCKET.unpack_from(value)
-    return Entry(key, pages.image.view[0:0], Bucket(key, location, root, page, start, len(value)))
+        return BucketEntry(key, value, offset=start)
+    location = f"{where}, {format_bytes(key)}" if where != _ROOT_BUCKET else f"bucket {_format_bucket_name(key)}"
+    if len(value) < BUCKET_HEADER.size:
+        pages.findings.unreadable(
+            "bucket.malformed", location, f"the bucket header is too short ({len(value)} of 16 bytes)"
+        )
+        return BucketEntry(key, pages.image.view[0:0])
+    root, _ = BUCKET_HEADER.unpack_from(value)
+    return BucketEntry(key, pages.image.view[0:0], Bucket(key, location, root, page, start, len(value)))
 
 
-def _plain(name: bytes) -> str:
-    return name.decode("ascii") if name.isalnum() or name.replace(b"_", b"").isalnum() else shown(name)
+def _format_bucket_name(name: bytes) -> str:
+    return name.decode("ascii") if name.isalnum() or name.replace(b"_", b"").isalnum() else format_bytes(name)
 
 
 def _inline_count(pages: Pages, bucket: Bucket, offset: int, size: int) -> int | None:
     if size < HEADER_BYTES:
-        pages.findings.lost(
+        pages.findings.unreadable(
             "bucket.malformed", bucket.where, f"the inline page is too short ({size} of at least {HEADER_BYTES} bytes)"
         )
         return None
     _, flags, count, _ = PAGE_HEADER.unpack_from(pages.image.view, offset)
     if flags != LEAF_FLAG:
-        pages.findings.lost("page.type", bucket.where, f"invalid inline page flags {flags:#06x}, expected a leaf page")
+        pages.findings.unreadable(
+            "page.type", bucket.where, f"invalid inline page flags {flags:#06x}, expected a leaf page"
+        )
         return None
     if HEADER_BYTES + ELEMENT_BYTES * count > size:
-        pages.findings.lost(
+        pages.findings.unreadable(
             "page.count", bucket.where, f"the element count ({count}) exceeds the capacity of the inline page"
         )
         return None
@@ -204,7 +220,7 @@ def _claim_freelist(pages: Pages, meta: Meta) -> Words | None:
         findings.error("page.shared", location, "the page is referenced more than once")
     else:
         pages.claimed[span] = True
-        return _listed_free(pages, offset, count, (1 + overflow) * pages.page_size, location)
+        return _read_free_page_ids(pages, offset, count, (1 + overflow) * pages.page_size, location)
     return None
 
 
@@ -227,11 +243,11 @@ def check_freelist(pages: Pages, free: Words) -> None:
         findings.error("freelist.leaked", f"page {page}", "the page is unreachable and not in the freelist")
 
 
-def _listed_free(pages: Pages, offset: int, count: int, span: int, location: str) -> Words | None:
+def _read_free_page_ids(pages: Pages, offset: int, count: int, span: int, location: str) -> Words | None:
     capacity = (span - HEADER_BYTES) // 8
     words = np.frombuffer(pages.image.view, dtype="<u8", count=capacity, offset=offset + HEADER_BYTES)
     start = 0
-    if count == _COUNT_IS_FIRST:
+    if count == _EXTENDED_COUNT:
         start = 1
         count = int(words[0])
     if count > capacity - start:
@@ -265,16 +281,16 @@ def open_database(source: OpenedSource, findings: Findings, *, in_place: bool = 
         return None
     image = Image(source.view, data_size=source.data_size)
     window = None if in_place else Window(source)
-    pages = Pages.of(image, page_size=meta.page_size, high_water=meta.high_water, findings=findings, window=window)
+    pages = Pages.create(image, page_size=meta.page_size, high_water=meta.high_water, findings=findings, window=window)
     _check_size(source, meta, findings)
     free = _claim_freelist(pages, meta)
-    return Database(meta, pages, free, tuple(_root_buckets(pages, meta.root)))
+    return Database(meta, pages, free, tuple(_read_root_buckets(pages, meta.root)))
 
 
 def _check_size(source: OpenedSource, meta: Meta, findings: Findings) -> None:
     needed = meta.high_water * meta.page_size
     if source.data_size < needed:
-        findings.lost(
+        findings.unreadable(
             "file.truncated",
             f"byte {source.data_size}",
             f"the file is truncated: {meta.high_water} pages of {meta.page_size} bytes require {needed} bytes "

@@ -13,7 +13,7 @@ _BYTE = 1 << 23
 """x^8 in reflected bit order."""
 
 
-def _extension() -> Callable[..., int]:
+def _load_crc32c() -> Callable[..., int]:
     """Load `crc32c` directly from its extension module.
 
     Importing the package loads importlib.metadata and much of the email package to read its version. That accounts for
@@ -32,18 +32,18 @@ def _extension() -> Callable[..., int]:
     return extension
 
 
-crc32c = _extension()
+crc32c = _load_crc32c()
 
 
-def joined(first: int, second: int, second_bytes: int) -> int:
+def combine_crc32c(first: int, second: int, second_bytes: int) -> int:
     """Return the CRC-32C of A + B, given the checksums of A and B and the length of B.
 
     The first checksum is multiplied by x^(8 * len(B)) modulo the Castagnoli polynomial, so no data is read again.
     """
-    return multiplied(first, _shift(second_bytes)) ^ second
+    return _multiply(first, _shift(second_bytes)) ^ second
 
 
-def multiplied(left: int, right: int) -> int:
+def _multiply(left: int, right: int) -> int:
     """Multiply two polynomials in reflected bit order, modulo the Castagnoli polynomial."""
     product = 0
     for position in range(31, -1, -1):
@@ -59,7 +59,7 @@ def _shift(length_bytes: int) -> int:
     position = 0
     while length_bytes:
         if length_bytes & 0xFF:
-            factor = multiplied(factor, _power(position, length_bytes & 0xFF))
+            factor = _multiply(factor, _power(position, length_bytes & 0xFF))
         length_bytes >>= 8
         position += 1
     return factor
@@ -69,7 +69,7 @@ def _shift(length_bytes: int) -> int:
 def _power(position: int, digit: int) -> int:
     """Return x^(8 * digit * 256^position)."""
     if digit == 1:
-        return _BYTE if position == 0 else multiplied(_power(position - 1, 255), _power(position - 1, 1))
+        return _BYTE if position == 0 else _multiply(_power(position - 1, 255), _power(position - 1, 1))
     half = _power(position, digit // 2)
-    squared = multiplied(half, half)
-    return multiplied(squared, _power(position, 1)) if digit % 2 else squared
+    squared = _multiply(half, half)
+    return _multiply(squared, _power(position, 1)) if digit % 2 else squared

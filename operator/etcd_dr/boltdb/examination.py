@@ -31,17 +31,17 @@ from etcd_dr.boltdb.buckets import (
     Database,
     check_freelist,
     check_nested,
-    entries_of,
+    iter_entries,
     open_database,
 )
-from etcd_dr.boltdb.contents import Contents
-from etcd_dr.boltdb.crc import crc32c, joined
+from etcd_dr.boltdb.contents import DatabaseMetadata
+from etcd_dr.boltdb.crc import combine_crc32c, crc32c
 from etcd_dr.boltdb.findings import Findings
-from etcd_dr.boltdb.parallel import CheckChunk, CountLive, MarkDropped, SharedReader
+from etcd_dr.boltdb.parallel import CheckChunk, CountLive, MarkDropped, ParallelDatabaseReader
 from etcd_dr.boltdb.source import OpenedSource
 from etcd_dr.boltdb.worker_pool import WorkerPool
 from etcd_dr.domain.database import DatabaseStatus, HashKv
-from etcd_dr.domain.usage import Figures, Usage
+from etcd_dr.domain.usage import Usage, UsageCounts
 from etcd_dr.errors import RevisionUnavailable, SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 
@@ -66,7 +66,7 @@ class WantedResults:
 
 
 @dataclass(slots=True)
-class _Sum:
+class _BucketTotals:
     """The running CRC-32C, byte count and record count of a bucket."""
 
     checksum: int = 0
@@ -78,29 +78,29 @@ class _Sum:
         self.byte_count += len(raw)
 
     def append(self, checksum: int, byte_count: int, record_count: int) -> None:
-        self.checksum = joined(self.checksum, checksum, byte_count)
+        self.checksum = combine_crc32c(self.checksum, checksum, byte_count)
         self.byte_count += byte_count
         self.record_count += record_count
 
 
 @dataclass(slots=True)
-class _Reading:
+class _ExaminationState:
     """The results accumulated during an examination."""
 
-    contents: Contents
-    sums: dict[bytes, _Sum] = field(default_factory=dict)
+    contents: DatabaseMetadata
+    sums: dict[bytes, _BucketTotals] = field(default_factory=dict)
     revision: int = 0
     live_key_count: int | None = None
     hash_kv: HashKv | None = None
     hash_before_bump: int | None = None
-    prefixes: dict[bytes, Figures] | None = None
+    prefixes: dict[bytes, UsageCounts] | None = None
 
 
 def examination(
     source: OpenedSource,
     pool: WorkerPool,
     *,
-    wanted: WantedResults,
+    options: WantedResults,
     findings: Findings,
     stop: Callable[[], object] | None = None,
 ) -> DatabaseStatus | None:
@@ -111,7 +111,7 @@ def examination(
     database = open_database(source, findings, in_place=False)
     if database is None:
         return None
-    state = _Reading(Contents(findings))
+    state = _ExaminationState(DatabaseMetadata(findings))
     key_bucket = database.bucket(KEY_BUCKET)
     if key_bucket is None:
         pool.stop()
@@ -119,17 +119,19 @@ def examination(
             findings.error("bucket.missing", "root bucket", "not an etcd database: bucket `key` is missing")
         _read_small_buckets(database, state)
     else:
-        _read_all_buckets(database, SharedReader(database.pages, key_bucket, pool, stop=stop), state, wanted)
+        _read_all_buckets(database, ParallelDatabaseReader(database.pages, key_bucket, pool, stop=stop), state, options)
         pool.stop()
     if database.free is not None:
         check_freelist(database.pages, database.free)
-    return None if findings.is_incomplete else _status(database, state, wanted)
+    return None if findings.is_incomplete else _build_status(database, state, options)
 
 
-def _read_all_buckets(database: Database, reader: SharedReader, state: _Reading, options: WantedResults) -> None:
+def _read_all_buckets(
+    database: Database, reader: ParallelDatabaseReader, state: _ExaminationState, options: WantedResults
+) -> None:
     findings = database.pages.findings
     contents = state.contents
-    total = state.sums[KEY_BUCKET] = _Sum()
+    total = state.sums[KEY_BUCKET] = _BucketTotals()
     phase = CheckChunk(
         values=True,
         hashes=options.live_keys or options.hash_kv or options.before_bump or options.usage,
@@ -147,7 +149,7 @@ def _read_all_buckets(database: Database, reader: SharedReader, state: _Reading,
     finished = contents.finished_compact_revision
     if options.hash_kv:
         try:
-            state.hash_kv, state.live_key_count = _hash_kv(reader, current, contents.compact_revision, finished)
+            state.hash_kv, state.live_key_count = _compute_hash_kv(reader, current, contents.compact_revision, finished)
         except _Inconclusive as reason:
             findings.warning("hashkv.inconclusive", "bucket key", str(reason))
     if options.usage:
@@ -157,38 +159,38 @@ def _read_all_buckets(database: Database, reader: SharedReader, state: _Reading,
         state.prefixes = reader.count_by_prefix()
     if options.before_bump:
         # Existing marks remain valid, because this pass drops at least the same records at the same revision.
-        state.hash_before_bump = _hash_kv(reader, current, current, finished, before_bump=True)[0].hash
+        state.hash_before_bump = _compute_hash_kv(reader, current, current, finished, before_bump=True)[0].hash
     if not options.live_keys:
         state.live_key_count = None
     elif state.live_key_count is None:
         state.live_key_count = sum(result.live_count for result in reader.perform(CountLive()))
 
 
-def _read_small_buckets(database: Database, state: _Reading) -> None:
+def _read_small_buckets(database: Database, state: _ExaminationState) -> None:
     for bucket in database.buckets:
         if bucket.name != KEY_BUCKET:
             state.sums[bucket.name] = _read_small_bucket(database, bucket, state.contents)
 
 
-def _read_small_bucket(database: Database, bucket: Bucket, contents: Contents) -> _Sum:
-    total = _Sum()
+def _read_small_bucket(database: Database, bucket: Bucket, contents: DatabaseMetadata) -> _BucketTotals:
+    total = _BucketTotals()
     pages = database.pages
-    for entry in entries_of(pages, bucket):
+    for entry in iter_entries(pages, bucket):
         total.add(entry.key)
         total.add(entry.value)
         total.record_count += 1
         if entry.bucket is not None:
             check_nested(pages, entry.bucket)
         else:
-            contents.take(bucket.name, entry.key, entry.value)
+            contents.add_record(bucket.name, entry.key, entry.value)
     return total
 
 
-def _status(database: Database, state: _Reading, options: WantedResults) -> DatabaseStatus:
+def _build_status(database: Database, state: _ExaminationState, options: WantedResults) -> DatabaseStatus:
     contents = state.contents
     meta = database.meta
     pages = database.pages
-    total = _Sum()
+    total = _BucketTotals()
     for bucket in database.buckets:
         part = state.sums[bucket.name]
         total.add(bucket.name)
@@ -211,12 +213,12 @@ def _status(database: Database, state: _Reading, options: WantedResults) -> Data
         freelist_synced=meta.freelist_synced,
         hash_before_bump=state.hash_before_bump,
         usage=None if state.prefixes is None else Usage(state.prefixes, free * meta.page_size),
-        **contents.facts,
+        **contents.status_fields,
     )
 
 
-def _hash_kv(
-    reader: SharedReader,
+def _compute_hash_kv(
+    reader: ParallelDatabaseReader,
     revision: int,
     compact_revision: int,
     finished_compaction: int | None,
@@ -241,11 +243,11 @@ def _hash_kv(
         compacted = 0
     checksum = crc32c(KEY_BUCKET)
     for result in reader.hash_up_to(end=end, compacted=compacted, compact_revision=compact_revision):
-        checksum = joined(checksum, result.checksum, result.byte_count)
+        checksum = combine_crc32c(checksum, result.checksum, result.byte_count)
     return HashKv(checksum, revision, compact_revision), live
 
 
-def hash_kv_of(
+def read_hash_kv(
     source: OpenedSource,
     pool: WorkerPool,
     *,
@@ -256,25 +258,25 @@ def hash_kv_of(
     """Compute the HashKV of an open file. Raises SnapshotDamaged or RevisionUnavailable."""
     findings = Findings()
     database, bucket = open_records(source, findings, in_place=False)
-    contents = Contents(findings)
+    contents = DatabaseMetadata(findings)
     meta = database.bucket(_META_BUCKET)
     if meta is not None:
-        for entry in entries_of(database.pages, meta):
-            contents.take(_META_BUCKET, entry.key, entry.value)
-    reader = SharedReader(database.pages, bucket, pool, stop=stop)
-    need_whole(source, findings)
+        for entry in iter_entries(database.pages, meta):
+            contents.add_record(_META_BUCKET, entry.key, entry.value)
+    reader = ParallelDatabaseReader(database.pages, bucket, pool, stop=stop)
+    raise_if_damaged(source, findings)
     target_compaction = contents.compact_revision if compact_revision is None else compact_revision
     results = reader.check(
         CheckChunk(values=False, hashes=reader.may_have_records_up_to(target_compaction)), findings=findings
     )
-    need_whole(source, findings)
+    raise_if_damaged(source, findings)
     current = max([1, contents.compact_revision, *(result.last_revision for result in results)])
     target_revision = current if revision is None else revision
-    _must_be_answerable(
+    _require_available_revisions(
         source, revision=target_revision, compact_revision=target_compaction, current=current, contents=contents
     )
     try:
-        return _hash_kv(reader, target_revision, target_compaction, contents.finished_compact_revision)[0]
+        return _compute_hash_kv(reader, target_revision, target_compaction, contents.finished_compact_revision)[0]
     except _Inconclusive as reason:
         raise RevisionUnavailable(
             str(reason),
@@ -292,20 +294,20 @@ def open_records(source: OpenedSource, findings: Findings, *, in_place: bool = T
     database = open_database(source, findings, in_place=in_place)
     bucket = database.bucket(KEY_BUCKET) if database is not None else None
     if bucket is None and not findings.error_count:
-        findings.lost("bucket.missing", "root bucket", "not an etcd database: bucket `key` is missing")
-    need_whole(source, findings)
+        findings.unreadable("bucket.missing", "root bucket", "not an etcd database: bucket `key` is missing")
+    raise_if_damaged(source, findings)
     if database is None or bucket is None:
         raise AssertionError("the database or bucket is missing, but no finding was reported")
     return database, bucket
 
 
-def need_whole(source: OpenedSource, findings: Findings) -> None:
+def raise_if_damaged(source: OpenedSource, findings: Findings) -> None:
     """Raise SnapshotDamaged with the first error in `findings`, if there is one."""
     if not findings.error_count:
         return
     first = next(finding for finding in findings.listed if finding.is_error)
     raise SnapshotDamaged(
-        f"the database is damaged: {first.where}: {first.detail}",
+        f"the database is damaged: {first.location}: {first.detail}",
         subject=source.name,
         next_step=hint(
             "List all problems in the file:", ShellCommand(f"etcd-dr snapshot status {shlex.quote(source.name)}")
@@ -314,8 +316,8 @@ def need_whole(source: OpenedSource, findings: Findings) -> None:
     )
 
 
-def _must_be_answerable(
-    source: OpenedSource, *, revision: int, compact_revision: int, current: int, contents: Contents
+def _require_available_revisions(
+    source: OpenedSource, *, revision: int, compact_revision: int, current: int, contents: DatabaseMetadata
 ) -> None:
     context: dict[str, str | int | float | bool | None] = {
         "revision": revision,

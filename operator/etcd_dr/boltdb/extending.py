@@ -26,14 +26,14 @@ from numpy.typing import NDArray
 
 from etcd_dr.boltdb.arrays import Ints
 from etcd_dr.boltdb.findings import Findings
-from etcd_dr.boltdb.keys import TOMBSTONE_KEY
-from etcd_dr.boltdb.peek import leaves_below
-from etcd_dr.boltdb.records import LeftOut, NewRecords, Rows
+from etcd_dr.boltdb.keys import TOMBSTONE_KEY_BYTES
+from etcd_dr.boltdb.peek import iter_leaf_elements
+from etcd_dr.boltdb.records import CompactionPlan, NewRecords, RecordRows
 from etcd_dr.boltdb.single_pages import (
     BRANCH_FLAG,
     BUCKET_FLAG,
+    BUCKET_HEADER,
     HEAD_BYTES,
-    IN_BUCKET,
     LEAF_ELEMENT,
     LEAF_FLAG,
     MAGIC,
@@ -43,9 +43,9 @@ from etcd_dr.boltdb.single_pages import (
     PAGE_HEADER,
     VERSION,
     Meta,
-    Page,
     PageReader,
     PeekFailed,
+    TreePage,
     fnv1a,
     read_meta,
 )
@@ -53,15 +53,15 @@ from etcd_dr.boltdb.tree import BRANCH_ELEMENTS, PAGE_HEADERS
 from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 
-_MOST_ELEMENTS = 0xFFFF
+_MAX_ELEMENTS = 0xFFFF
 _META_HEAD = struct.Struct("<IIIIQQQQQ")  # magic, version, page size, flags, root, sequence, freelist, pages, txid
-_FILL = 0.9
-_WRITTEN_AT_ONCE = 4 << 20
+_FILL_FRACTION = 0.9
+_WRITE_BUFFER_BYTES = 4 << 20
 _Child = tuple[bytes, int]
 """The first key of a subtree and the ID of its root page."""
 _Row = tuple[int, bytes, bytes]
 """An element of a leaf: its flags, key and value."""
-_ROWS_AT_ONCE = 1 << 13
+_BATCH_ROWS = 1 << 13
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,38 +71,38 @@ class _NewLeaves:
     `part` selects the rows, and `boundaries` divides them into leaves. `pages` holds the page count of each leaf.
     """
 
-    rows: Rows
+    rows: RecordRows
     part: Ints | slice
-    borders: list[int]
+    boundaries: list[int]
     pages: Ints
-    begin: int
+    first_page: int
 
     @property
-    def numbers(self) -> Ints:
-        return self.begin + np.cumsum(self.pages) - self.pages
+    def page_ids(self) -> Ints:
+        return self.first_page + np.cumsum(self.pages) - self.pages
 
 
-def _page_borders(cumulative_sizes: list[int], capacity: int) -> list[int]:
+def _page_boundaries(cumulative_sizes: list[int], capacity: int) -> list[int]:
     """Return the row indexes of the page boundaries, given the cumulative row sizes in bytes."""
     boundaries = [0]
     preceding_bytes = 0
     while boundaries[-1] < len(cumulative_sizes):
         last = bisect_right(cumulative_sizes, preceding_bytes + capacity, lo=boundaries[-1])
-        boundaries.append(min(max(last, boundaries[-1] + 1), boundaries[-1] + _MOST_ELEMENTS))
+        boundaries.append(min(max(last, boundaries[-1] + 1), boundaries[-1] + _MAX_ELEMENTS))
         preceding_bytes = cumulative_sizes[boundaries[-1] - 1]
     return boundaries
 
 
-def _image_of(leaves: _NewLeaves, *, page_size: int) -> memoryview:
-    boundaries = np.array(leaves.borders)
-    rows = leaves.rows.take(leaves.part).take(slice(leaves.borders[-1]))
+def _encode_leaves(leaves: _NewLeaves, *, page_size: int) -> memoryview:
+    boundaries = np.array(leaves.boundaries)
+    rows = leaves.rows.take(leaves.part).take(slice(leaves.boundaries[-1]))
     count = np.diff(boundaries)
     headers = np.zeros(len(leaves.pages), dtype=PAGE_HEADERS)
-    headers["id"] = leaves.numbers
+    headers["id"] = leaves.page_ids
     headers["flags"] = LEAF_FLAG
     headers["count"] = count
     headers["overflow"] = leaves.pages - 1
-    page = (leaves.numbers - leaves.begin) * page_size
+    page = (leaves.page_ids - leaves.first_page) * page_size
     # A page consists of a header, the element table, and alternating keys and values.
     table_end = np.repeat(page + PAGE_HEADER.size + LEAF_ELEMENT.size * count, count)
     preceding_bytes = np.cumsum(rows.size) - rows.size
@@ -113,9 +113,11 @@ def _image_of(leaves: _NewLeaves, *, page_size: int) -> memoryview:
     elements[:, 2] = rows.key_size
     elements[:, 3] = rows.end - rows.value
     image = bytearray(int(leaves.pages.sum()) * page_size)
-    _put(image, key_offset, rows.places())  # The key of a put is one byte shorter, so its padding is overwritten below.
-    _put(image, element, elements.view("V16").reshape(-1))
-    _put(image, page, headers)
+    _scatter(
+        image, key_offset, rows.encode_keys()
+    )  # The key of a put is one byte shorter, so its padding is overwritten below.
+    _scatter(image, element, elements.view("V16").reshape(-1))
+    _scatter(image, page, headers)
     target = memoryview(image)
     view = rows.image.view
     value_offsets = (key_offset + rows.key_size).tolist()
@@ -126,7 +128,7 @@ def _image_of(leaves: _NewLeaves, *, page_size: int) -> memoryview:
     return target
 
 
-def _put(image: bytearray, offsets: Ints, items: NDArray[np.void]) -> None:
+def _scatter(image: bytearray, offsets: Ints, items: NDArray[np.void]) -> None:
     """Write fixed-size items to arbitrary offsets in `image`."""
     size = items.dtype.itemsize
     sliding_view = np.ndarray((len(image) - size + 1,), dtype=f"V{size}", buffer=image, strides=(1,))
@@ -138,8 +140,8 @@ def extend_database(
     records: NewRecords,
     *,
     buckets: Mapping[bytes, Mapping[bytes, bytes]] | None = None,
-    left_out: LeftOut | None = None,
-    laid_out: Callable[[], object] = lambda: None,
+    compaction: CompactionPlan | None = None,
+    on_layout_done: Callable[[], object] = lambda: None,
     stop: Callable[[], object] = lambda: None,
 ) -> int:
     """Append records to the `key` bucket, and return the new database size in bytes.
@@ -151,8 +153,8 @@ def extend_database(
     """
     with path.open("r+b") as file:
         try:
-            return _Extension(file.fileno(), os.fstat(file.fileno()).st_size, stop).carry_out(
-                records, buckets or {}, left_out, laid_out
+            return _DatabaseAppender(file.fileno(), os.fstat(file.fileno()).st_size, stop).append(
+                records, buckets or {}, compaction, on_layout_done
             )
         except PeekFailed as error:
             raise SnapshotDamaged(
@@ -164,7 +166,7 @@ def extend_database(
             ) from error
 
 
-def cut_behind_pages(path: Path) -> None:
+def truncate_after_pages(path: Path) -> None:
     """Truncate the file after its last page, removing the snapshot checksum or the space that etcd preallocated."""
     with path.open("rb") as file:
         size = path.stat().st_size
@@ -173,7 +175,7 @@ def cut_behind_pages(path: Path) -> None:
         os.truncate(path, min(size, meta.high_water * meta.page_size))
 
 
-class _Extension:
+class _DatabaseAppender:
     """Appends pages to a database, allocating them sequentially from its high-water mark."""
 
     def __init__(self, descriptor: int, size: int, stop: Callable[[], object]) -> None:
@@ -186,83 +188,83 @@ class _Extension:
         self._meta: Meta = meta
         self._pages = PageReader(lambda offset, count: os.pread(descriptor, count, offset), meta)
         self._next_page = meta.high_water
-        self._waiting = bytearray()
-        self._waits_at = meta.high_water * meta.page_size
-        self._later: list[_NewLeaves] = []
+        self._buffer = bytearray()
+        self._write_offset = meta.high_water * meta.page_size
+        self._pending_leaves: list[_NewLeaves] = []
 
-    def carry_out(
+    def append(
         self,
         records: NewRecords,
-        small: Mapping[bytes, Mapping[bytes, bytes]],
-        left_out: LeftOut | None,
-        laid_out: Callable[[], object],
+        small_buckets: Mapping[bytes, Mapping[bytes, bytes]],
+        compaction: CompactionPlan | None,
+        on_layout_done: Callable[[], object],
     ) -> int:
         entries = {
             element.key: (int(element.is_bucket), element.key, element.value)
-            for element in leaves_below(self._pages, self._meta.root)
+            for element in iter_leaf_elements(self._pages, self._meta.root)
         }
         if b"key" not in entries:
             raise PeekFailed("bucket `key` is missing")
-        entries[b"key"] = self._bucket(b"key", self._grown(entries[b"key"][2], records, left_out))
-        for name, content in small.items():
+        entries[b"key"] = self._bucket_entry(b"key", self._extend_bucket(entries[b"key"][2], records, compaction))
+        for name, content in small_buckets.items():
             rows = ((0, key, value) for key, value in sorted(content.items()))
-            entries[name] = self._bucket(name, self._root_above(self._leaves(rows)))
-        root = self._root_above(self._leaves(iter([entries[key] for key in sorted(entries)])))
+            entries[name] = self._bucket_entry(name, self._build_root(self._write_leaves(rows)))
+        root = self._build_root(self._write_leaves(iter([entries[key] for key in sorted(entries)])))
         self._flush()
         self._write_metas(root)
-        laid_out()
-        for batch in self._later:
+        on_layout_done()
+        for batch in self._pending_leaves:
             self._stop()
-            self._waits_at = batch.begin * self._meta.page_size
-            self._write(_image_of(batch, page_size=self._meta.page_size))
+            self._write_offset = batch.first_page * self._meta.page_size
+            self._write(_encode_leaves(batch, page_size=self._meta.page_size))
         return self._next_page * self._meta.page_size
 
     @staticmethod
-    def _bucket(name: bytes, root: int) -> _Row:
-        return BUCKET_FLAG, name, IN_BUCKET.pack(root, 0)
+    def _bucket_entry(name: bytes, root: int) -> _Row:
+        return BUCKET_FLAG, name, BUCKET_HEADER.pack(root, 0)
 
-    def _grown(self, entry: bytes, records: NewRecords, compaction: LeftOut | None) -> int:
+    def _extend_bucket(self, entry: bytes, records: NewRecords, compaction: CompactionPlan | None) -> int:
         """Append the records to a bucket, and return its new root page ID."""
-        if len(entry) < IN_BUCKET.size:
+        if len(entry) < BUCKET_HEADER.size:
             raise PeekFailed("a bucket header is too short")
-        root: int = IN_BUCKET.unpack_from(entry)[0]
+        root: int = BUCKET_HEADER.unpack_from(entry)[0]
         if compaction is not None:
-            added = [*self._new_leaves(compaction.old), *self._new_leaves(records.rows, compaction.new)]
+            added = [*self._allocate_leaves(compaction.old), *self._allocate_leaves(records.rows, compaction.new)]
         else:
             # A bucket without a root page is stored inline in its entry.
-            inline = () if root else Page(entry[IN_BUCKET.size :]).elements()
+            inline = () if root else TreePage(entry[BUCKET_HEADER.size :]).elements()
             added = [
-                *self._leaves((0, element.key, element.value) for element in inline),
-                *self._new_leaves(records.rows),
+                *self._write_leaves((0, element.key, element.value) for element in inline),
+                *self._allocate_leaves(records.rows),
             ]
         if not root:
-            return self._root_above(added)
+            return self._build_root(added)
         edge = self._right_edge(root, None if compaction is None else compaction.cut)
         if not added:
             return root
         if not edge:  # The root is a single leaf.
             leaf = self._pages.page(root)
             existing = [(leaf.element(0).key, root)] if leaf.count and compaction is None else []
-            return self._root_above([*existing, *added])
+            return self._build_root([*existing, *added])
         # On each level, the last child is the next branch on the edge, unless the cut removed all children.
         has_edge_child = [bool(children) for children in edge]
         for depth in range(len(edge) - 1, -1, -1):
             children = [*edge[depth], *added]
             if len(children) == 1:
-                children = [*self._left_of(edge, has_edge_child, depth), *children]
-            added = list(self._branches(children)) if len(children) > 1 else children
+                children = [*self._detach_left_sibling(edge, has_edge_child, depth), *children]
+            added = list(self._write_branches(children)) if len(children) > 1 else children
             if depth and has_edge_child[depth - 1]:
                 edge[depth - 1].pop()  # The first new branch replaces the old branch.
-        return self._root_above(added)
+        return self._build_root(added)
 
-    def _left_of(self, edge: list[list[_Child]], has_edge_child: list[bool], depth: int) -> list[_Child]:
+    def _detach_left_sibling(self, edge: list[list[_Child]], has_edge_child: list[bool], depth: int) -> list[_Child]:
         """Detach the branch to the left of the edge, and return its children, or an empty list if there is none."""
         if not depth:
             return []
         above = edge[depth - 1]
         number = 1 + has_edge_child[depth - 1]
         if len(above) < number:
-            above[:0] = self._left_of(edge, has_edge_child, depth - 1)
+            above[:0] = self._detach_left_sibling(edge, has_edge_child, depth - 1)
         if len(above) < number:
             return []
         _, page = above.pop(-number)
@@ -284,24 +286,24 @@ class _Extension:
             page = self._pages.page((edge[-1] or children)[-1][1])
         return edge
 
-    def _root_above(self, children: Iterable[_Child]) -> int:
+    def _build_root(self, children: Iterable[_Child]) -> int:
         """Write branch levels above the children until one page remains, and return its ID."""
         level = list(children)
         while len(level) > 1:
-            level = list(self._branches(level))
+            level = list(self._write_branches(level))
         return level[0][1] if level else self._write_page(LEAF_FLAG, 0, b"", b"")
 
-    def _new_leaves(self, rows: Rows, indexes: Ints | None = None) -> Iterator[_Child]:
+    def _allocate_leaves(self, rows: RecordRows, indexes: Ints | None = None) -> Iterator[_Child]:
         """Allocate and yield leaves for the rows, optionally restricted to `indexes`. The leaves are written later."""
-        capacity = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
+        capacity = int(self._meta.page_size * _FILL_FRACTION) - PAGE_HEADER.size
         start = 0
         count = len(rows) if indexes is None else len(indexes)
         while start < count:
             self._stop()
-            part: Ints | slice = slice(start, start + _ROWS_AT_ONCE)
+            part: Ints | slice = slice(start, start + _BATCH_ROWS)
             part = part if indexes is None else indexes[part]
             batch_rows = rows.take(part)
-            boundaries = _page_borders(np.cumsum(batch_rows.size + LEAF_ELEMENT.size).tolist(), capacity)
+            boundaries = _page_boundaries(np.cumsum(batch_rows.size + LEAF_ELEMENT.size).tolist(), capacity)
             if start + len(batch_rows) < count and len(boundaries) > 2:
                 boundaries.pop()  # Rows from the next batch may also fit on the last page.
             first = np.array(boundaries[:-1])
@@ -311,28 +313,28 @@ class _Extension:
                 PAGE_HEADER.size + LEAF_ELEMENT.size * (last - first) + cumulative_sizes[last] - cumulative_sizes[first]
             )
             batch = _NewLeaves(rows, part, boundaries, -(-size // self._meta.page_size), self._next_page)
-            self._later.append(batch)
+            self._pending_leaves.append(batch)
             self._flush()
             self._next_page += int(batch.pages.sum())
-            self._waits_at = self._next_page * self._meta.page_size
+            self._write_offset = self._next_page * self._meta.page_size
             firsts = batch_rows.take(first)
-            encoded_keys = firsts.places().tobytes()
+            encoded_keys = firsts.encode_keys().tobytes()
             sizes = firsts.key_size.tolist()
-            width = TOMBSTONE_KEY
-            for row, (key_size, number) in enumerate(zip(sizes, batch.numbers.tolist(), strict=True)):
+            width = TOMBSTONE_KEY_BYTES
+            for row, (key_size, number) in enumerate(zip(sizes, batch.page_ids.tolist(), strict=True)):
                 yield encoded_keys[width * row : width * row + key_size], number
             start += boundaries[-1]
 
-    def _leaves(self, rows: Iterator[_Row]) -> Iterator[_Child]:
+    def _write_leaves(self, rows: Iterator[_Row]) -> Iterator[_Child]:
         """Write the rows to leaves, and yield the first key and page ID of each leaf."""
-        capacity = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
+        capacity = int(self._meta.page_size * _FILL_FRACTION) - PAGE_HEADER.size
         table: list[tuple[int, int, int]] = []
         data: list[bytes] = []
         used = 0
         first = b""
         for flags, key, value in rows:
             size = LEAF_ELEMENT.size + len(key) + len(value)
-            if table and (used + size > capacity or len(table) == _MOST_ELEMENTS):
+            if table and (used + size > capacity or len(table) == _MAX_ELEMENTS):
                 yield first, self._write_leaf(table, data)
                 table = []
                 data = []
@@ -354,12 +356,12 @@ class _Extension:
             position += key_size + value_size - LEAF_ELEMENT.size
         return self._write_page(LEAF_FLAG, len(table), b"".join(elements), b"".join(data))
 
-    def _branches(self, children: list[_Child]) -> Iterator[_Child]:
+    def _write_branches(self, children: list[_Child]) -> Iterator[_Child]:
         """Write and yield parent branches for the children, with at least two children per branch.
 
         etcd panics when it deletes a key under a branch with a single child (bbolt node.go, rebalance).
         """
-        capacity = int(self._meta.page_size * _FILL) - PAGE_HEADER.size
+        capacity = int(self._meta.page_size * _FILL_FRACTION) - PAGE_HEADER.size
         start = 0
         used = 0
         for number, (key, _) in enumerate(children):
@@ -386,22 +388,22 @@ class _Extension:
         size = self._meta.page_size
         number = self._next_page
         pages = -(-(PAGE_HEADER.size + len(table) + len(data)) // size)
-        self._waiting += PAGE_HEADER.pack(number, flags, count, pages - 1) + table + data
+        self._buffer += PAGE_HEADER.pack(number, flags, count, pages - 1) + table + data
         self._next_page += pages
-        self._waiting += bytes((self._next_page * size - self._waits_at) - len(self._waiting))
-        if len(self._waiting) >= _WRITTEN_AT_ONCE:
+        self._buffer += bytes((self._next_page * size - self._write_offset) - len(self._buffer))
+        if len(self._buffer) >= _WRITE_BUFFER_BYTES:
             self._flush()
         return number
 
     def _flush(self) -> None:
-        buffer = self._waiting
-        self._waiting = bytearray()
+        buffer = self._buffer
+        self._buffer = bytearray()
         self._write(memoryview(buffer))
 
     def _write(self, image: memoryview) -> None:
         while image:
-            written = os.pwrite(self._descriptor, image, self._waits_at)
-            self._waits_at += written
+            written = os.pwrite(self._descriptor, image, self._write_offset)
+            self._write_offset += written
             image = image[written:]
 
     def _write_metas(self, root: int) -> None:

@@ -25,12 +25,12 @@ class Findings:
     """
 
     def __init__(self) -> None:
-        self._found: list[Damage] = []
-        self._seen = {DamageSeverity.ERROR: 0, DamageSeverity.WARNING: 0}
-        self._listed: Counter[str] = Counter()
+        self._findings: list[Damage] = []
+        self._totals = {DamageSeverity.ERROR: 0, DamageSeverity.WARNING: 0}
+        self._listed_counts: Counter[str] = Counter()
         self.is_incomplete = False
 
-    def lost(self, code: str, where: str, detail: str) -> None:
+    def unreadable(self, code: str, where: str, detail: str) -> None:
         """Report an error that makes records unreadable. No database status can be computed afterward."""
         self.is_incomplete = True
         self.error(code, where, detail)
@@ -45,10 +45,13 @@ class Findings:
 
     def add(self, finding: Damage) -> None:
         """Count a finding, and list it if the limits allow."""
-        self._seen[finding.severity] += 1
-        if self._listed[finding.severity] < _LIMITS[finding.severity] and self._listed[finding.code] < _MAX_PER_CODE:
-            self._listed.update((finding.severity, finding.code))
-            self._found.append(finding)
+        self._totals[finding.severity] += 1
+        if (
+            self._listed_counts[finding.severity] < _LIMITS[finding.severity]
+            and self._listed_counts[finding.code] < _MAX_PER_CODE
+        ):
+            self._listed_counts.update((finding.severity, finding.code))
+            self._findings.append(finding)
 
     def sample(self, indices: Ints) -> list[int]:
         """Return as many indexes as can be listed for one code, and count the rest as suppressed errors."""
@@ -57,8 +60,8 @@ class Findings:
 
     def suppress(self, *, errors: int, warnings: int) -> None:
         """Count findings without listing them."""
-        self._seen[DamageSeverity.ERROR] += errors
-        self._seen[DamageSeverity.WARNING] += warnings
+        self._totals[DamageSeverity.ERROR] += errors
+        self._totals[DamageSeverity.WARNING] += warnings
 
     def merge(self, other: Findings) -> None:
         """Append the findings and counts of another collector."""
@@ -67,40 +70,44 @@ class Findings:
         listed_errors = sum(finding.is_error for finding in other.listed)
         self.suppress(
             errors=other.error_count - listed_errors,
-            warnings=other._seen[DamageSeverity.WARNING] - (len(other.listed) - listed_errors),
+            warnings=other._totals[DamageSeverity.WARNING] - (len(other.listed) - listed_errors),
         )
         self.is_incomplete |= other.is_incomplete
 
     @property
     def listed(self) -> tuple[Damage, ...]:
-        return tuple(self._found)
+        return tuple(self._findings)
 
     @property
     def error_count(self) -> int:
         """The number of errors, including suppressed errors."""
-        return self._seen[DamageSeverity.ERROR]
+        return self._totals[DamageSeverity.ERROR]
 
     @property
     def suppressed_count(self) -> int:
         """The number of findings that were counted but not listed."""
-        return sum(self._seen.values()) - len(self._found)
+        return sum(self._totals.values()) - len(self._findings)
 
     def to_plain(self) -> PlainFindings:
         """Convert the findings to JSON-serializable values."""
-        listed = [(finding.code, finding.where, finding.detail, finding.severity.value) for finding in self._found]
-        return listed, list(self._seen.values()), self.is_incomplete
+        listed = [
+            (finding.code, finding.location, finding.detail, finding.severity.value) for finding in self._findings
+        ]
+        return listed, list(self._totals.values()), self.is_incomplete
 
     @classmethod
     def from_plain(cls, plain: PlainFindings) -> Findings:
         """Restore findings from the output of `to_plain`."""
         findings = cls()
         listed, totals, findings.is_incomplete = plain
-        findings._found = [Damage(code, where, detail, DamageSeverity(value)) for code, where, detail, value in listed]
-        findings._seen = dict(zip(DamageSeverity, totals, strict=True))
+        findings._findings = [
+            Damage(code, where, detail, DamageSeverity(value)) for code, where, detail, value in listed
+        ]
+        findings._totals = dict(zip(DamageSeverity, totals, strict=True))
         return findings
 
 
-def shown(raw: bytes | memoryview, *, limit: int = 40) -> str:
+def format_bytes(raw: bytes | memoryview, *, limit: int = 40) -> str:
     """Format untrusted bytes as quoted, escaped text, truncated to `limit` bytes."""
     head = bytes(raw[:limit])
     text = "".join(chr(byte) if 0x20 <= byte < 0x7F and byte not in b"\\'" else f"\\x{byte:02x}" for byte in head)

@@ -20,45 +20,45 @@ from dataclasses import dataclass
 import numpy as np
 
 from etcd_dr.boltdb.arrays import Flags, Ints, Words
-from etcd_dr.boltdb.worker_pool import Spill
+from etcd_dr.boltdb.worker_pool import SpillFiles
 
 Segment = tuple[int, int, int]
 """The location of stored words: process index, byte offset and word count."""
-COUNTED_AT_ONCE = 1_048_576
+COUNT_PARTITION_RECORDS = 1_048_576
 """Records per partition when counting live keys, which sorts a single array in place."""
-MARKED_AT_ONCE = 524_288
+MARK_PARTITION_RECORDS = 524_288
 """Records per partition when marking dropped records, which needs several additional arrays."""
 _TAG = np.uint64(1)
 _MIN_PARALLEL_RECORDS = 100_000
-_SPARE_ROOM = 16
+_SPARE_CAPACITY = 16
 
 
 class WordStore:
     """Append-only storage for 64-bit words. Each process writes to its own file and can read all files."""
 
-    def __init__(self, spill: Spill, own: int = 0) -> None:
-        self._files, self._most_bytes = spill
-        self._own = own
+    def __init__(self, spill: SpillFiles, process_index: int = 0) -> None:
+        self._files, self._max_bytes = spill
+        self._process_index = process_index
         self._end = 0
 
     def append(self, words: Words) -> Segment | None:
         """Store the words and return their location, or None if there is not enough space."""
-        if self._most_bytes is not None and self._end + words.nbytes > self._most_bytes:
+        if self._max_bytes is not None and self._end + words.nbytes > self._max_bytes:
             return None
         remaining = words.view(np.uint8).data
         end = self._end
         try:
             while remaining:
-                written = os.pwrite(self._files[self._own], remaining, end)
+                written = os.pwrite(self._files[self._process_index], remaining, end)
                 end += written
                 remaining = remaining[written:]
         except OSError:  # The disk is full.
             return None
-        segment = (self._own, self._end, len(words))
+        segment = (self._process_index, self._end, len(words))
         self._end = end
         return segment
 
-    def read(self, segment: Segment | None, *, otherwise: Callable[[], Words]) -> Words:
+    def read(self, segment: Segment | None, *, recompute: Callable[[], Words]) -> Words:
         """Return the words of a segment, or call `recompute` if they were not stored or cannot be read."""
         if segment is not None:
             owner, offset, count = segment
@@ -66,7 +66,7 @@ class WordStore:
             with suppress(OSError):
                 if os.preadv(self._files[owner], [words.view(np.uint8).data], offset) == words.nbytes:
                     return words
-        return otherwise()
+        return recompute()
 
 
 class DropMarks:
@@ -75,24 +75,26 @@ class DropMarks:
     Each process writes to its own row, because concurrent updates of the same byte could overwrite each other.
     """
 
-    def __init__(self, record_count: int, *, file: int = -1, own: int = 0, processes: int = 1) -> None:
+    def __init__(self, record_count: int, *, file: int = -1, process_index: int = 0, processes: int = 1) -> None:
         size = processes * (record_count // 8 + 1)
         if file >= 0:
             os.ftruncate(file, size)
         self._rows = np.frombuffer(mmap.mmap(file, size), dtype=np.uint8).reshape(processes, -1)
-        self._own = self._rows[own]
+        self._writable_row = self._rows[process_index]
 
     def mark(self, ordinals: Ints) -> None:
         """Mark the records with these ordinals, which must be in ascending order."""
         if len(ordinals):
             byte = ordinals >> 3
             firsts = np.flatnonzero(np.append(True, byte[1:] != byte[:-1]))
-            self._own[byte[firsts]] |= np.bitwise_or.reduceat(np.uint8(0x80) >> (ordinals.astype(np.uint8) & 7), firsts)
+            self._writable_row[byte[firsts]] |= np.bitwise_or.reduceat(
+                np.uint8(0x80) >> (ordinals.astype(np.uint8) & 7), firsts
+            )
 
-    def between(self, begin: int, end: int) -> Flags:
+    def between(self, start: int, end: int) -> Flags:
         """Return the marks of the records from ordinal `start` up to, but not including, `end`."""
-        bits = np.unpackbits(np.bitwise_or.reduce(self._rows[:, begin >> 3 : (end + 7) >> 3]))
-        return bits[begin & 7 :][: end - begin].view(np.bool_)
+        bits = np.unpackbits(np.bitwise_or.reduce(self._rows[:, start >> 3 : (end + 7) >> 3]))
+        return bits[start & 7 :][: end - start].view(np.bool_)
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,15 +104,15 @@ class Partitioning:
     bits: int
 
     @classmethod
-    def of(cls, record_count: int, *, at_once: int) -> Partitioning:
+    def for_records(cls, record_count: int, *, max_records: int) -> Partitioning:
         """Choose partitions of at most roughly `max_records` records, and at least two if parallel work pays off."""
-        return cls(max((record_count // at_once).bit_length(), int(record_count > _MIN_PARALLEL_RECORDS)))
+        return cls(max((record_count // max_records).bit_length(), int(record_count > _MIN_PARALLEL_RECORDS)))
 
     @property
     def count(self) -> int:
         return 1 << self.bits
 
-    def has(self, hashes: Words, partition: int) -> Flags:
+    def contains(self, hashes: Words, partition: int) -> Flags:
         """Return a mask of the hashes that belong to the partition."""
         if self.bits == 0:
             return np.ones(len(hashes), dtype=np.bool_)
@@ -119,21 +121,27 @@ class Partitioning:
 
     def count_live(self, chunks: Iterable[Words], partition: int, *, record_count: int) -> int:
         """Count the live keys in a partition. `chunks` must yield the hashes of all records in order."""
-        buffer = np.empty(record_count // self.count * 9 // 8 + _SPARE_ROOM, dtype=np.uint64)
+        buffer = np.empty(record_count // self.count * 9 // 8 + _SPARE_CAPACITY, dtype=np.uint64)
         filled = 0
         for chunk in chunks:
             # With a random mask, `compress` is about six times faster than boolean indexing.
-            hashes = chunk.compress(self.has(chunk, partition))
+            hashes = chunk.compress(self.contains(chunk, partition))
             if filled + len(hashes) > len(buffer):
                 last = buffer[:filled][~superseded_or_deleted(buffer[:filled])]
                 buffer = np.resize(last, max(len(buffer), len(last) * 5 // 4 + len(hashes)))
                 filled = len(last)
             buffer[filled : filled + len(hashes)] = hashes
             filled += len(hashes)
-        return _live_count(buffer[:filled])
+        return _count_live(buffer[:filled])
 
     def mark_dropped(
-        self, chunks: Iterable[Words], partition: int, *, record_count: int, marks: DropMarks, also: int | None = None
+        self,
+        chunks: Iterable[Words],
+        partition: int,
+        *,
+        record_count: int,
+        marks: DropMarks,
+        dropped_hash: int | None = None,
     ) -> int:
         """Mark the superseded and deleted records in a partition, and return its number of live keys.
 
@@ -146,19 +154,19 @@ class Partitioning:
             ordinals[:] = [np.concatenate(ordinals)]
             hashes[:] = [np.concatenate(hashes)]
             dropped = superseded_or_deleted(hashes[0])
-            if also is not None:
-                dropped |= hashes[0] == np.uint64(also)
+            if dropped_hash is not None:
+                dropped |= hashes[0] == np.uint64(dropped_hash)
             if dropped.any():
                 marks.mark(ordinals[0][dropped])
                 ordinals[0] = ordinals[0][~dropped]
                 hashes[0] = hashes[0][~dropped]
             return len(hashes[0])
 
-        capacity = record_count // self.count * 9 // 8 + _SPARE_ROOM
+        capacity = record_count // self.count * 9 // 8 + _SPARE_CAPACITY
         filled = 0
         base = 0
         for chunk in chunks:
-            members = np.flatnonzero(self.has(chunk, partition))
+            members = np.flatnonzero(self.contains(chunk, partition))
             ordinals.append(base + members)
             hashes.append(chunk[members])
             base += len(chunk)
@@ -169,37 +177,37 @@ class Partitioning:
         return drop_superseded()
 
 
-def _live_count(hashes: Words) -> int:
+def _count_live(hashes: Words) -> int:
     """Count the keys whose latest record is not a deletion.
 
     `hashes` must be in revision order, and may be modified in place.
     """
-    is_deletion = _tags(hashes)
+    is_deletion = _deletion_mask(hashes)
     if not is_deletion.any():
-        return _distinct(hashes)
+        return _count_distinct(hashes)
     # Most keys were never deleted. They are counted separately, because their record order does not matter.
-    is_candidate = _maybe_among(hashes, hashes[is_deletion])
+    is_candidate = _match_approximately(hashes, hashes[is_deletion])
     candidates = hashes.compress(is_candidate)
-    last = candidates[_last_of_each_key(candidates)]
-    return _distinct(hashes.compress(~is_candidate)) + int(np.count_nonzero(~_tags(last)))
+    last = candidates[_latest_record_indexes(candidates)]
+    return _count_distinct(hashes.compress(~is_candidate)) + int(np.count_nonzero(~_deletion_mask(last)))
 
 
 def superseded_or_deleted(hashes: Words) -> Flags:
     """Return a mask of the records that are deletions or are followed by a later record of the same key."""
-    dropped = _tags(hashes)
+    dropped = _deletion_mask(hashes)
     ordered = np.sort(hashes >> _TAG)
     repeated = ordered[1:][ordered[1:] == ordered[:-1]]
     if len(repeated):
         # Order matters only for keys with several records, which are rare in a compacted database.
-        candidates = np.flatnonzero(_maybe_among(hashes, repeated << _TAG))
-        last = _last_of_each_key(hashes[candidates])
+        candidates = np.flatnonzero(_match_approximately(hashes, repeated << _TAG))
+        last = _latest_record_indexes(hashes[candidates])
         is_last = np.zeros(len(candidates), dtype=np.bool_)
         is_last[last] = True
         dropped[candidates] |= ~is_last
     return dropped
 
 
-def _maybe_among(hashes: Words, targets: Words) -> Flags:
+def _match_approximately(hashes: Words, targets: Words) -> Flags:
     """Return a mask of the hashes whose key may be in `targets`, with few false positives and no false negatives."""
     slot_bits = np.uint64(min(24, max(16, len(targets).bit_length() + 3)))
     mask = (_TAG << slot_bits) - _TAG
@@ -209,7 +217,7 @@ def _maybe_among(hashes: Words, targets: Words) -> Flags:
     return matches
 
 
-def _last_of_each_key(hashes: Words) -> Ints:
+def _latest_record_indexes(hashes: Words) -> Ints:
     """Return the index of the last record of each key."""
     if len(hashes) == 0:
         return np.zeros(0, dtype=np.int64)
@@ -220,12 +228,12 @@ def _last_of_each_key(hashes: Words) -> Ints:
     return np.maximum.reduceat(by_key, firsts)
 
 
-def _tags(hashes: Words) -> Flags:
+def _deletion_mask(hashes: Words) -> Flags:
     lowest_bytes = hashes.view(np.uint8)[::8] if sys.byteorder == "little" else hashes.view(np.uint8)[7::8]
     return (lowest_bytes & 1).astype(np.bool_)
 
 
-def _distinct(hashes: Words) -> int:
+def _count_distinct(hashes: Words) -> int:
     if len(hashes) == 0:
         return 0
     hashes.sort()

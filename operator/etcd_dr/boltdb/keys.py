@@ -9,11 +9,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from etcd_dr.boltdb.arrays import Bytes, Flags, Image, Ints, Words
-from etcd_dr.boltdb.findings import shown
+from etcd_dr.boltdb.findings import format_bytes
 from etcd_dr.boltdb.keyvalue import HEAD_BYTES
 
-REVISION_KEY = 17
-TOMBSTONE_KEY = 18
+REVISION_KEY_BYTES = 17
+TOMBSTONE_KEY_BYTES = 18
 _REVISION = np.dtype(
     {
         "names": ["main", "separator", "sub", "mark"],
@@ -31,29 +31,29 @@ class RevisionKeys:
     are meaningless, but safe to compare.
     """
 
-    def __init__(self, main: Words, marked_sub: Words, wrong: Flags | None = None) -> None:
+    def __init__(self, main: Words, marked_sub: Words, malformed: Flags | None = None) -> None:
         self.main = main
         self.marked_sub = marked_sub
         """Twice the sub revision, plus one for a deletion. This preserves the byte order of the keys."""
-        self._wrong = wrong
+        self._malformed = malformed
 
     @classmethod
     def read(cls, image: Image, start: Ints, size: Ints) -> Self:
         """Decode the keys at the given offsets. Each key must be within its page."""
-        return cls.of_heads(image.pieces(start, HEAD_BYTES), size)
+        return cls.from_heads(image.gather(start, HEAD_BYTES), size)
 
     @classmethod
-    def of_heads(cls, heads: Bytes, size: Ints) -> Self:
+    def from_heads(cls, heads: Bytes, size: Ints) -> Self:
         """Decode keys from the first `HEAD_BYTES` bytes of each record."""
         fields = heads.reshape(-1).view(_REVISION)
         main = fields["main"].astype(np.uint64)
         sub = fields["sub"].astype(np.uint64)
         malformed: Flags = (main | sub).view(np.int64) < 0
         malformed |= fields["separator"] != ord("_")
-        unmarked = size == REVISION_KEY
+        unmarked = size == REVISION_KEY_BYTES
         sub <<= np.uint64(1)
         if not unmarked.all():
-            marked = size == TOMBSTONE_KEY
+            marked = size == TOMBSTONE_KEY_BYTES
             malformed |= ~(unmarked | (marked & (fields["mark"] == ord("t"))))
             sub |= marked
         return cls(main, sub, malformed)
@@ -86,7 +86,7 @@ class RevisionKeys:
 
     def malformed(self) -> Flags:
         """Return a mask of the keys that are not valid revisions."""
-        return np.zeros(len(self.main), dtype=np.bool_) if self._wrong is None else self._wrong
+        return np.zeros(len(self.main), dtype=np.bool_) if self._malformed is None else self._malformed
 
     @property
     def is_tombstone(self) -> Flags:
@@ -106,14 +106,14 @@ class ByteKeys:
         self.values = values
 
     @classmethod
-    def of(cls, keys: list[bytes]) -> Self:
+    def from_list(cls, keys: list[bytes]) -> Self:
         values = np.empty(len(keys), dtype=object)
         values[:] = keys
         return cls(values)
 
     @classmethod
     def read(cls, image: Image, start: Ints, size: Ints) -> Self:
-        return cls.of(
+        return cls.from_list(
             [
                 bytes(image.view[offset : offset + length])
                 for offset, length in zip(start.tolist(), size.tolist(), strict=True)
@@ -122,7 +122,7 @@ class ByteKeys:
 
     @classmethod
     def lowest(cls) -> Self:
-        return cls.of([b""])
+        return cls.from_list([b""])
 
     @classmethod
     def concatenate(cls, parts: Sequence[Self]) -> Self:
@@ -144,4 +144,4 @@ class ByteKeys:
         return np.zeros(len(self.values), dtype=np.bool_)
 
     def text(self, index: int) -> str:
-        return shown(self.values[index])
+        return format_bytes(self.values[index])

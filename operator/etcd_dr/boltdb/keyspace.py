@@ -18,23 +18,23 @@ import numpy as np
 
 from etcd_dr.boltdb.arrays import Bytes, Flags, Image, Ints, Words
 from etcd_dr.boltdb.crc import crc32c
-from etcd_dr.boltdb.findings import Findings, shown
+from etcd_dr.boltdb.findings import Findings, format_bytes
 from etcd_dr.boltdb.keys import RevisionKeys
-from etcd_dr.boltdb.keyvalue import HEAD_BYTES, KeyHasher, UserKeys, fits_layout, judged, located
-from etcd_dr.boltdb.tree import Elements, Leaves, LeavesBelow, Pages, PageSpans, leaf_spans, read_elements
+from etcd_dr.boltdb.keyvalue import HEAD_BYTES, KeyHasher, UserKeys, fits_layout, locate_keys, validate_record
+from etcd_dr.boltdb.tree import Elements, LazyLeaves, Leaves, Pages, PageSpans, read_elements, read_leaf_spans
 
-WHERE = "bucket key"
+KEY_BUCKET_LABEL = "bucket key"
 """The bucket's name in findings."""
 MAX_REVISION = (1 << 63) - 1
 _RECORDS_PER_CHUNK = 16_384
-_RECORDS_PER_PART = 32_768
+_RECORDS_PER_BATCH = 32_768
 _BYTES_PER_BATCH = 9 << 20
 _LEAVES_PER_CHUNK = (128, 2_048)
 _HIGHEST = np.uint64(0xFFFF_FFFF_FFFF_FFFF)
 
 
 @dataclass(frozen=True, slots=True)
-class Records:
+class RecordBatch:
     """A batch of records from the `key` bucket, in revision order."""
 
     elements: Elements
@@ -45,7 +45,7 @@ class Records:
     """The buffer that the element offsets refer to."""
     spans: PageSpans
     """The pages of the batch, indexed by `elements.page_index`."""
-    to_file: Ints
+    file_offset_delta: Ints
     """For each page, the amount to add to an offset in `image` to get the file offset."""
 
     @property
@@ -60,7 +60,7 @@ class Records:
 class Keyspace:
     """The leaves of the `key` bucket, divided into chunks."""
 
-    def __init__(self, pages: Pages, leaves: Leaves[RevisionKeys] | LeavesBelow) -> None:
+    def __init__(self, pages: Pages, leaves: Leaves[RevisionKeys] | LazyLeaves) -> None:
         self._pages = pages
         self.image = pages.image
         self._leaves = leaves
@@ -80,23 +80,23 @@ class Keyspace:
         # All keys in a leaf sort before the separator of the next leaf.
         return (self._leaves.count_up_to(min(max(revision, 0), MAX_REVISION)) - 1) // self._leaves_per_chunk
 
-    def records(self, chunk: int, findings: Findings, *, backwards: bool = False) -> Iterator[Records]:
+    def records(self, chunk: int, findings: Findings, *, backwards: bool = False) -> Iterator[RecordBatch]:
         """Yield the records of a chunk in batches. Raises UnevenTree if the chunk contains a branch page.
 
         `backwards` reverses the order of the batches, but not the order within each batch.
         """
-        leaves, spans, leaf = self._chunk(chunk, findings)
-        for first, last in sorted(_parts(spans), reverse=backwards):
-            records = _part(self._pages, spans.part(first, last), findings)
+        leaves, spans, leaf = self._load_chunk(chunk, findings)
+        for first, last in sorted(_split_batches(spans), reverse=backwards):
+            records = _read_batch(self._pages, spans.part(first, last), findings)
             if len(records):
                 _check_order(records, leaves, leaf[first:], findings)
             yield records
 
     def spans(self, chunk: int) -> PageSpans:
         """Return the valid leaves of a chunk without reporting damage. Raises UnevenTree."""
-        return self._chunk(chunk, Findings())[1]
+        return self._load_chunk(chunk, Findings())[1]
 
-    def sizes(self, chunk: int) -> PageSpans:
+    def leaf_sizes(self, chunk: int) -> PageSpans:
         """Return the sizes of a chunk's leaves, reading as few headers as possible.
 
         Pass the leaves to `validate_spans` before reading their records.
@@ -113,18 +113,18 @@ class Keyspace:
         )
         return PageSpans(page, page * pages.page_size, np.zeros_like(page), span)
 
-    def looked_at(self, sizes: PageSpans) -> tuple[PageSpans, Ints]:
+    def validate_spans(self, sizes: PageSpans) -> tuple[PageSpans, Ints]:
         """Validate leaves from `leaf_sizes`, and return the valid leaves and their indexes. Raises UnevenTree."""
-        if isinstance(self._leaves, LeavesBelow):
-            return leaf_spans(self._pages.noting(Findings()), sizes.page, where=WHERE)
+        if isinstance(self._leaves, LazyLeaves):
+            return read_leaf_spans(self._pages.with_findings(Findings()), sizes.page, where=KEY_BUCKET_LABEL)
         return sizes, np.arange(len(sizes))
 
-    def records_of(self, spans: PageSpans) -> Iterator[tuple[int, Records]]:
+    def read_spans(self, spans: PageSpans) -> Iterator[tuple[int, RecordBatch]]:
         """Yield (index of the first leaf, record batch) for the given leaves, without reporting damage."""
-        for first, last in _parts(spans):
-            yield first, _part(self._pages, spans.part(first, last), Findings())
+        for first, last in _split_batches(spans):
+            yield first, _read_batch(self._pages, spans.part(first, last), Findings())
 
-    def _chunk(self, chunk: int, findings: Findings) -> tuple[Leaves[RevisionKeys], PageSpans, Ints]:
+    def _load_chunk(self, chunk: int, findings: Findings) -> tuple[Leaves[RevisionKeys], PageSpans, Ints]:
         """Return the leaves of a chunk, the spans of the valid leaves, and their indexes.
 
         The first result also includes the leaf after the chunk, which supplies the upper bound.
@@ -133,12 +133,12 @@ class Keyspace:
         leaves = self._leaves.part(chunk * size, (chunk + 1) * size + 1)
         if leaves.spans is not None:
             return leaves, leaves.spans.part(0, size), np.arange(min(size, len(leaves)))
-        return leaves, *leaf_spans(self._pages.noting(findings), leaves.page[:size], where=WHERE)
+        return leaves, *read_leaf_spans(self._pages.with_findings(findings), leaves.page[:size], where=KEY_BUCKET_LABEL)
 
-    def overflowing(self, spans: PageSpans) -> Words:
+    def unclaimed_overflow(self, spans: PageSpans) -> Words:
         """Return flattened (page ID, overflow count) pairs for the leaves with unclaimed overflow pages."""
         overflow = spans.span // self._pages.page_size - 1
-        is_unclaimed = (overflow > 0) & isinstance(self._leaves, LeavesBelow)
+        is_unclaimed = (overflow > 0) & isinstance(self._leaves, LazyLeaves)
         return np.stack([spans.page[is_unclaimed], overflow[is_unclaimed]], axis=1).reshape(-1).view(np.uint64)
 
     def release(self) -> None:
@@ -146,7 +146,7 @@ class Keyspace:
         if self._pages.window is not None:
             self._pages.window.close()
 
-    def check_values(self, records: Records, keys: UserKeys, findings: Findings) -> None:
+    def check_values(self, records: RecordBatch, keys: UserKeys, findings: Findings) -> None:
         """Validate the KeyValue message of each record."""
         is_tombstone = records.keys.is_tombstone
         end = records.elements.end
@@ -154,33 +154,33 @@ class Keyspace:
         if fits.all():
             return
         for row in np.flatnonzero(~fits).tolist():
-            problem = judged(
+            problem = validate_record(
                 records.image.view[int(records.value[row]) : int(end[row])],
                 main=int(records.keys.main[row]),
                 is_tombstone=bool(is_tombstone[row]),
             )
             if problem is not None:
                 code, detail = problem
-                findings.error(code, _place(records, row), detail)
+                findings.error(code, _format_location(records, row), detail)
 
-    def user_keys(self, records: Records) -> UserKeys:
+    def user_keys(self, records: RecordBatch) -> UserKeys:
         """Locate the user key within each record's value."""
-        return located(records.heads, records.elements.start, records.value, records.elements.end)
+        return locate_keys(records.heads, records.elements.start, records.value, records.elements.end)
 
-    def key_hashes(self, records: Records, keys: UserKeys, hasher: KeyHasher) -> Words:
+    def key_hashes(self, records: RecordBatch, keys: UserKeys, hasher: KeyHasher) -> Words:
         """Return the salted hash of each record's user key, with the lowest bit set for deletions."""
         hashes = hasher.hashes(records.image, keys, records.value, records.elements.end)
         hashes &= ~np.uint64(1)
         hashes |= records.keys.marked_sub & np.uint64(1)
         return hashes
 
-    def checksum(self, records: Records, kept: Flags | None = None) -> tuple[int, int]:
+    def checksum(self, records: RecordBatch, mask: Flags | None = None) -> tuple[int, int]:
         """Return the CRC-32C and total size of the keys and values, optionally restricted to `mask`."""
         start = records.elements.start
         end = records.elements.end
-        if kept is not None:
-            start = start[kept]
-            end = end[kept]
+        if mask is not None:
+            start = start[mask]
+            end = end[mask]
         if len(start) == 0:
             return 0, 0
         breaks = np.flatnonzero(start[1:] != end[:-1])
@@ -194,23 +194,23 @@ class Keyspace:
         return checksum, sum(run_ends) - sum(run_starts)
 
 
-def _part(pages: Pages, file_spans: PageSpans, findings: Findings) -> Records:
+def _read_batch(pages: Pages, file_spans: PageSpans, findings: Findings) -> RecordBatch:
     image, spans = pages.load(file_spans)
-    elements = read_elements(image, spans, leaf=True, where=WHERE, findings=findings)
+    elements = read_elements(image, spans, leaf=True, where=KEY_BUCKET_LABEL, findings=findings)
     if elements.extra.any():
-        elements = _without_buckets(elements, spans, findings)
-    heads = image.pieces(elements.start, HEAD_BYTES)
-    keys = RevisionKeys.of_heads(heads, elements.key_size)
+        elements = _drop_nested_buckets(elements, spans, findings)
+    heads = image.gather(elements.start, HEAD_BYTES)
+    keys = RevisionKeys.from_heads(heads, elements.key_size)
     malformed = keys.malformed()
     if malformed.any():
         _report_malformed_keys(image, elements, malformed, spans, findings)
-        elements = elements.kept(~malformed)
+        elements = elements.select(~malformed)
         heads = heads[~malformed]
         keys = keys.take(~malformed)
-    return Records(elements, heads, keys, image, spans, file_spans.offset - spans.offset)
+    return RecordBatch(elements, heads, keys, image, spans, file_spans.offset - spans.offset)
 
 
-def _check_order(records: Records, leaves: Leaves[RevisionKeys], leaf: Ints, findings: Findings) -> None:
+def _check_order(records: RecordBatch, leaves: Leaves[RevisionKeys], leaf: Ints, findings: Findings) -> None:
     """Report records that are out of order. `leaf` maps each page of the batch to its index in `leaves`."""
     main = records.keys.main
     marked_sub = records.keys.marked_sub
@@ -219,20 +219,20 @@ def _check_order(records: Records, leaves: Leaves[RevisionKeys], leaf: Ints, fin
     out_of_order[1:] = ~(
         (main[:-1] < main[1:]) | ((main[:-1] == main[1:]) & ((marked_sub[:-1] | np.uint64(1)) < marked_sub[1:]))
     )
-    page_index = records.elements.owner
+    page_index = records.elements.page_index
     is_first = np.ones(len(page_index), dtype=np.bool_)
     is_first[1:] = page_index[1:] != page_index[:-1]
     firsts = np.flatnonzero(is_first)
     lasts = np.concatenate([firsts[1:] - 1, [len(page_index) - 1]])
     low = leaves.lower.take(leaf[page_index[firsts]])
     out_of_order[firsts] |= records.keys.take(firsts).sorts_before(low)
-    out_of_order[lasts] |= ~records.keys.take(lasts).sorts_before(_upper(leaves, leaf[page_index[lasts]]))
+    out_of_order[lasts] |= ~records.keys.take(lasts).sorts_before(_upper_bounds(leaves, leaf[page_index[lasts]]))
     for row in findings.sample(np.flatnonzero(out_of_order)):
         detail = f"{records.keys.text(row)} is out of order"
-        findings.error("key.order", _place(records, row), detail)
+        findings.error("key.order", _format_location(records, row), detail)
 
 
-def _upper(leaves: Leaves[RevisionKeys], leaf: Ints) -> RevisionKeys:
+def _upper_bounds(leaves: Leaves[RevisionKeys], leaf: Ints) -> RevisionKeys:
     """Return the exclusive upper bound for the keys of each leaf."""
     fence = leaves.fence.take(np.minimum(leaf + 1, len(leaves) - 1))
     is_last = leaf + 1 == len(leaves)
@@ -250,34 +250,34 @@ def _report_malformed_keys(
         start = int(elements.start[row])
         size = int(elements.key_size[row])
         key = image.view[start : start + size]
-        location = f"{WHERE}, page {spans.page[elements.owner[row]]}"
-        findings.lost("key.malformed", location, f"key {shown(key)} is not a valid revision")
+        location = f"{KEY_BUCKET_LABEL}, page {spans.page[elements.page_index[row]]}"
+        findings.unreadable("key.malformed", location, f"key {format_bytes(key)} is not a valid revision")
 
 
-def _without_buckets(elements: Elements, spans: PageSpans, findings: Findings) -> Elements:
+def _drop_nested_buckets(elements: Elements, spans: PageSpans, findings: Findings) -> Elements:
     is_bucket = (elements.extra & np.uint64(1)).astype(np.bool_)
     for row in findings.sample(np.flatnonzero(elements.extra != 0)):
-        location = f"{WHERE}, page {spans.page[elements.owner[row]]}"
+        location = f"{KEY_BUCKET_LABEL}, page {spans.page[elements.page_index[row]]}"
         if is_bucket[row]:
-            findings.lost("record.bucket", location, "expected a record, found a nested bucket")
+            findings.unreadable("record.bucket", location, "expected a record, found a nested bucket")
         else:
             findings.error("element.flags", location, f"invalid element flags {int(elements.extra[row]):#x}")
-    return elements.kept(~is_bucket)
+    return elements.select(~is_bucket)
 
 
-def _place(records: Records, row: int) -> str:
-    return f"{WHERE}, page {records.spans.page[records.elements.owner[row]]}, {records.keys.text(row)}"
+def _format_location(records: RecordBatch, row: int) -> str:
+    return f"{KEY_BUCKET_LABEL}, page {records.spans.page[records.elements.page_index[row]]}, {records.keys.text(row)}"
 
 
-def _leaves_per_chunk(pages: Pages, leaves: Leaves[RevisionKeys] | LeavesBelow) -> int:
+def _leaves_per_chunk(pages: Pages, leaves: Leaves[RevisionKeys] | LazyLeaves) -> int:
     """Estimate from a sample how many leaves hold the target number of records per chunk."""
     counts = pages.headers(leaves.sample)["count"]
     records = max(1, int(counts.mean())) if len(counts) else 1
     return min(max(_RECORDS_PER_CHUNK // records, _LEAVES_PER_CHUNK[0]), _LEAVES_PER_CHUNK[1])
 
 
-def _parts(spans: PageSpans) -> Iterator[tuple[int, int]]:
+def _split_batches(spans: PageSpans) -> Iterator[tuple[int, int]]:
     """Split pages into index ranges with bounded record counts and sizes. A single page may exceed the bounds."""
-    filled = np.cumsum(spans.count) // _RECORDS_PER_PART + np.cumsum(spans.span) // _BYTES_PER_BATCH
+    filled = np.cumsum(spans.count) // _RECORDS_PER_BATCH + np.cumsum(spans.span) // _BYTES_PER_BATCH
     cuts = [0, *(np.flatnonzero(filled[1:] != filled[:-1]) + 1).tolist(), len(spans)]
     yield from pairwise(cuts)

@@ -22,20 +22,20 @@ from dataclasses import dataclass
 import numpy as np
 
 from etcd_dr.boltdb.arrays import Bytes, Flags, Image, Ints, Words
-from etcd_dr.domain.protobuf import Malformed, Message, message_of, signed
+from etcd_dr.domain.protobuf import MalformedProtobuf, ProtobufMessage, parse_protobuf, to_int64
 
 HEAD_BYTES = 24
 """The size of one read that covers a revision key and the first bytes of its value."""
 _KEY_TAG = 0x0A
 _LONG_KEY_BYTES = 1024
 """Longer keys are rare, and are hashed individually."""
-_ROWS_AT_ONCE = 8192
+_BATCH_ROWS = 8192
 _LOW_BYTES = np.array([(1 << (8 * count)) - 1 for count in range(9)], dtype=np.uint64)
-_CREATE = 0x10
-_MOD = 0x18
-_VERSION = 0x20
-_VALUE = 0x2A
-_LEASE = 0x30
+_CREATE_TAG = 0x10
+_MOD_TAG = 0x18
+_VERSION_TAG = 0x20
+_VALUE_TAG = 0x2A
+_LEASE_TAG = 0x30
 _FIRST_BYTE = 0 if sys.byteorder == "little" else 7
 _INTEGER_FIELDS = (2, 3, 4, 6)
 
@@ -46,11 +46,11 @@ class UserKeys:
 
     start: Ints
     size: Ints
-    is_odd: Flags
+    needs_parsing: Flags
     """True for records that do not start with a key of 1 to 16,383 bytes."""
 
 
-def located(heads: Bytes, records: Ints, value: Ints, end: Ints) -> UserKeys:
+def locate_keys(heads: Bytes, records: Ints, value: Ints, end: Ints) -> UserKeys:
     """Locate each record's user key from the protobuf tag and length at the start of its value.
 
     `records` and `value` are the offsets of the records and of their values. `heads` holds the first `HEAD_BYTES` bytes
@@ -91,12 +91,12 @@ class KeyHasher:
         self._salt = salt
         # The multipliers derive from the salt, so that all processes agree. Odd multipliers lose no information.
         random_bytes = hashlib.shake_256(salt).digest(8 * (2 * (_LONG_KEY_BYTES // 8) + 1))
-        self._odd = np.frombuffer(random_bytes, dtype="<u8").astype(np.uint64) | np.uint64(1)
+        self._multipliers = np.frombuffer(random_bytes, dtype="<u8").astype(np.uint64) | np.uint64(1)
 
     @property
-    def of_empty_key(self) -> int:
+    def empty_key_hash(self) -> int:
         """The tagged hash of a put with an empty key, which only a revision bump writes."""
-        return self._of(b"") & ~1
+        return self._hash_key(b"") & ~1
 
     def hashes(self, image: Image, keys: UserKeys, value: Ints, end: Ints) -> Words:
         """Return the hash of each record's key."""
@@ -106,75 +106,75 @@ class KeyHasher:
         common_word_count = int(words[0])
         if (
             0 < common_word_count <= _LONG_KEY_BYTES // 8
-            and not keys.is_odd.any()
+            and not keys.needs_parsing.any()
             and (words == common_word_count).all()
         ):
-            return self._short(image, keys.start, keys.size, common_word_count)
+            return self._hash_batch(image, keys.start, keys.size, common_word_count)
         result = np.zeros(len(keys.start), dtype=np.uint64)
-        words[keys.is_odd | (keys.size > _LONG_KEY_BYTES)] = 0
+        words[keys.needs_parsing | (keys.size > _LONG_KEY_BYTES)] = 0
         counts = np.flatnonzero(np.bincount(words)).tolist()
         for count in counts:
             rows = np.flatnonzero(words == count)
             if count == 0:
                 for row in rows.tolist():
-                    result[row] = self._alone(image, keys, row, int(value[row]), int(end[row]))
+                    result[row] = self._hash_row(image, keys, row, int(value[row]), int(end[row]))
                 continue
-            for start in range(0, len(rows), _ROWS_AT_ONCE):
-                part = rows[start : start + _ROWS_AT_ONCE]
-                result[part] = self._short(image, keys.start[part], keys.size[part], count)
+            for start in range(0, len(rows), _BATCH_ROWS):
+                part = rows[start : start + _BATCH_ROWS]
+                result[part] = self._hash_batch(image, keys.start[part], keys.size[part], count)
         return result
 
-    def _short(self, image: Image, start: Ints, size: Ints, words: int) -> Words:
+    def _hash_batch(self, image: Image, start: Ints, size: Ints, words: int) -> Words:
         """Hash keys that all occupy the same number of 8-byte words."""
-        table = image.pieces(start, 8 * words).view("<u8")
-        digest: Words = size.astype(np.uint64) * self._odd[0]
+        table = image.gather(start, 8 * words).view("<u8")
+        digest: Words = size.astype(np.uint64) * self._multipliers[0]
         for index in range(words):
             word = table[:, index]
             if index == words - 1:
                 word = word & _LOW_BYTES[size - 8 * index]  # Mask the bytes after the key.
             # Multiplication only affects higher bits. Swapping the bytes lets the second round affect the rest.
             digest ^= word
-            digest *= self._odd[2 * index + 1]
+            digest *= self._multipliers[2 * index + 1]
             digest.byteswap(inplace=True)
-            digest *= self._odd[2 * index + 2]
+            digest *= self._multipliers[2 * index + 2]
         digest ^= digest >> np.uint64(29)
         return digest
 
-    def _alone(self, image: Image, keys: UserKeys, row: int, value: int, end: int) -> int:
-        if keys.is_odd[row]:
-            return self._of(_parsed_key(image.view[value:end]))
+    def _hash_row(self, image: Image, keys: UserKeys, row: int, value: int, end: int) -> int:
+        if keys.needs_parsing[row]:
+            return self._hash_key(_parse_key(image.view[value:end]))
         start = int(keys.start[row])
-        return self._of(bytes(image.view[start : start + int(keys.size[row])]))
+        return self._hash_key(bytes(image.view[start : start + int(keys.size[row])]))
 
-    def _of(self, key: bytes) -> int:
+    def _hash_key(self, key: bytes) -> int:
         """Hash a single key, with the same result as hashing it in a batch."""
         if not 0 < len(key) <= _LONG_KEY_BYTES:
             return int.from_bytes(hashlib.blake2b(key, digest_size=8, key=self._salt).digest(), "little")
         padded = Image(memoryview(key + bytes(8)), data_size=len(key))
         offset = np.zeros(1, dtype=np.int64)
         size = np.array([len(key)], dtype=np.int64)
-        return int(self._short(padded, offset, size, (len(key) + 7) >> 3)[0])
+        return int(self._hash_batch(padded, offset, size, (len(key) + 7) >> 3)[0])
 
 
-def _parsed_key(value: memoryview) -> bytes:
+def _parse_key(value: memoryview) -> bytes:
     """Parse a record and return its key, or empty bytes if it is malformed or has no key."""
     try:
-        return message_of(value).texts.get(1, b"")
-    except Malformed:
+        return parse_protobuf(value).byte_strings.get(1, b"")
+    except MalformedProtobuf:
         return b""
 
 
-def judged(value: memoryview, *, main: int, is_tombstone: bool) -> tuple[str, str] | None:
+def validate_record(value: memoryview, *, main: int, is_tombstone: bool) -> tuple[str, str] | None:
     """Return the finding code and detail for an invalid record, or None if the record is valid."""
     if len(value) == 0 and not is_tombstone:
         return None
     try:
-        message = _fields_once(value)
-    except Malformed as error:
+        message = _parse_strictly(value)
+    except MalformedProtobuf as error:
         return "record.malformed", str(error)
     if is_tombstone:
         return None
-    create, mod, version = (signed(message.integers.get(number, 0)) for number in (2, 3, 4))
+    create, mod, version = (to_int64(message.integers.get(number, 0)) for number in (2, 3, 4))
     if mod != main or not 1 <= create <= mod or version < 1:
         detail = (
             f"inconsistent record at revision {main}: create revision {create}, mod revision {mod}, version {version}"
@@ -183,14 +183,14 @@ def judged(value: memoryview, *, main: int, is_tombstone: bool) -> tuple[str, st
     return None
 
 
-def _fields_once(value: memoryview) -> Message:
-    message = message_of(value)
+def _parse_strictly(value: memoryview) -> ProtobufMessage:
+    message = parse_protobuf(value)
     if message.repeated is not None:
-        raise Malformed(f"field {message.repeated} appears twice")
-    if 1 not in message.texts:
-        raise Malformed("the record has no key")
-    if 5 in message.integers or any(number in message.texts for number in _INTEGER_FIELDS):
-        raise Malformed("a field has the wrong type")
+        raise MalformedProtobuf(f"field {message.repeated} appears twice")
+    if 1 not in message.byte_strings:
+        raise MalformedProtobuf("the record has no key")
+    if 5 in message.integers or any(number in message.byte_strings for number in _INTEGER_FIELDS):
+        raise MalformedProtobuf("a field has the wrong type")
     return message
 
 
@@ -198,10 +198,10 @@ def fits_layout(image: Image, keys: UserKeys, end: Ints, *, main: Words, is_tomb
     """Return a mask of the valid records with etcd's standard layout. Check the others with `validate_record`."""
     after_key = keys.start + keys.size
     if not is_tombstone.any():
-        return ~keys.is_odd & _puts_fit(image, after_key, end, main)
-    fits: Flags = ~keys.is_odd & (after_key == end)
+        return ~keys.needs_parsing & _puts_fit(image, after_key, end, main)
+    fits: Flags = ~keys.needs_parsing & (after_key == end)
     puts = np.flatnonzero(~is_tombstone)
-    fits[puts] = ~keys.is_odd[puts] & _puts_fit(image, after_key[puts], end[puts], main[puts])
+    fits[puts] = ~keys.needs_parsing[puts] & _puts_fit(image, after_key[puts], end[puts], main[puts])
     return fits
 
 
@@ -209,52 +209,52 @@ def _puts_fit(image: Image, offset: Ints, end: Ints, main: Words) -> Flags:
     """Return a mask of the put records whose fields after the key are valid."""
     # Shorter reads are faster. Below revision 2^28, 16 bytes cover the integer fields of nearly all records.
     words = 2 if int(main.max(initial=0)) < 1 << 28 else 3
-    fits = _fit_into(words, image, offset, end, main)
+    fits = _check_put_fields(words, image, offset, end, main)
     others = np.flatnonzero(~fits)
     if len(others):
-        fits[others] = _fit_into(4, image, offset[others], end[others], main[others])
+        fits[others] = _check_put_fields(4, image, offset[others], end[others], main[others])
     return fits
 
 
 def are_first_versions(image: Image, keys: UserKeys, end: Ints) -> Flags:
     """Return a mask of the put records that are known to be version 1 of their key."""
     offset = keys.start + keys.size
-    table = image.pieces(offset, 24).view("<u8")
+    table = image.gather(offset, 24).view("<u8")
     window = [np.ascontiguousarray(table[:, column], dtype=np.uint64) for column in range(3)]
-    first: Flags = ~keys.is_odd
-    for tag in (_CREATE, _MOD):
-        _, bits, is_present = _groups(window[0], tag)
+    first: Flags = ~keys.needs_parsing
+    for tag in (_CREATE_TAG, _MOD_TAG):
+        _, bits, is_present = _read_varint_field(window[0], tag)
         first &= is_present
-        window = _shifted(window, bits)
+        window = _shift_window(window, bits)
         offset = offset + (bits >> np.uint64(3)).view(np.int64)
-    first &= (window[0] & np.uint64(0xFFFF)) == _VERSION | 1 << 8
+    first &= (window[0] & np.uint64(0xFFFF)) == _VERSION_TAG | 1 << 8
     first &= offset + 2 <= end
     return first
 
 
-def _fit_into(words: int, image: Image, offset: Ints, end: Ints, main: Words) -> Flags:
+def _check_put_fields(words: int, image: Image, offset: Ints, end: Ints, main: Words) -> Flags:
     """Check the revisions, version, value length and lease of each record.
 
     A record is rejected if the fields before its value data do not fit in `words` 8-byte words.
     """
-    table = image.pieces(offset, 8 * words).view("<u8")
+    table = image.gather(offset, 8 * words).view("<u8")
     window = [np.ascontiguousarray(table[:, column], dtype=np.uint64) for column in range(words)]
-    create, create_bits, fits = _groups(window[0], _CREATE)
-    window = _shifted(window, create_bits)
-    mod, mod_bits, is_present = _groups(window[0], _MOD)
+    create, create_bits, fits = _read_varint_field(window[0], _CREATE_TAG)
+    window = _shift_window(window, create_bits)
+    mod, mod_bits, is_present = _read_varint_field(window[0], _MOD_TAG)
     fits &= is_present
     # Unpacked varints compare like their values. Subtracting 1 wraps a create revision of 0 to the maximum.
     create -= np.uint64(1)
     fits &= create < mod
-    fits &= _number(mod, mod_bits) == main
-    window = _shifted(window, mod_bits)
-    version, version_bits, is_present = _groups(window[0], _VERSION)
+    fits &= _decode_varints(mod, mod_bits) == main
+    window = _shift_window(window, mod_bits)
+    version, version_bits, is_present = _read_varint_field(window[0], _VERSION_TAG)
     fits &= is_present
     fits &= version > 0
-    size, size_bits, has_value = _groups(_shifted(window, version_bits)[0], _VALUE)
+    size, size_bits, has_value = _read_varint_field(_shift_window(window, version_bits)[0], _VALUE_TAG)
     before_value = create_bits + mod_bits + version_bits
     fits &= before_value + size_bits <= np.uint64(64 * words)
-    value_bytes = _number(size, size_bits)
+    value_bytes = _decode_varints(size, size_bits)
     value_bytes += size_bits >> np.uint64(3)
     value_bytes *= has_value
     after = offset + ((before_value >> np.uint64(3)) + value_bytes).view(np.int64)
@@ -265,7 +265,7 @@ def _fit_into(words: int, image: Image, offset: Ints, end: Ints, main: Words) ->
     return fits & is_complete
 
 
-def _groups(word: Words, tag: int) -> tuple[Words, Words, Flags]:
+def _read_varint_field(word: Words, tag: int) -> tuple[Words, Words, Flags]:
     """Read a tag byte and a varint of at most seven bytes from each word.
 
     Return the varint's 7-bit groups (one per byte), the field's length in bits, and whether the field is present.
@@ -283,20 +283,20 @@ def _groups(word: Words, tag: int) -> tuple[Words, Words, Flags]:
     return groups, bits, is_present
 
 
-def _number(groups: Words, bits: Words) -> Words:
+def _decode_varints(groups: Words, bits: Words) -> Words:
     """Convert the 7-bit groups of varints to integers."""
     longest = int(bits.max(initial=0))
     # Merge the groups into 14, 28 and then 49 bits. Short varints need fewer steps.
     if longest > 16:
-        groups = _closed(groups, 0x007F_007F_007F_007F, 0x0000_7F00_7F00_7F00, 1)
+        groups = _merge_groups(groups, 0x007F_007F_007F_007F, 0x0000_7F00_7F00_7F00, 1)
     if longest > 24:
-        groups = _closed(groups, 0x0000_3FFF_0000_3FFF, 0x3FFF_0000_3FFF_0000, 2)
+        groups = _merge_groups(groups, 0x0000_3FFF_0000_3FFF, 0x3FFF_0000_3FFF_0000, 2)
     if longest > 40:
-        groups = _closed(groups, 0x0000_0000_0FFF_FFFF, 0x0FFF_FFFF_0000_0000, 4)
+        groups = _merge_groups(groups, 0x0000_0000_0FFF_FFFF, 0x0FFF_FFFF_0000_0000, 4)
     return groups
 
 
-def _closed(groups: Words, low: int, high: int, gap: int) -> Words:
+def _merge_groups(groups: Words, low: int, high: int, gap: int) -> Words:
     """Shift every second group of bits down so that it adjoins its neighbor."""
     upper = groups & np.uint64(high)
     upper >>= np.uint64(gap)
@@ -304,7 +304,7 @@ def _closed(groups: Words, low: int, high: int, gap: int) -> Words:
     return upper
 
 
-def _shifted(window: list[Words], bits: Words) -> list[Words]:
+def _shift_window(window: list[Words], bits: Words) -> list[Words]:
     """Shift each record's multiword window right by 16 to 64 bits, filling with zeros."""
     carry_shift = np.uint64(64) - bits
     shifted = [word >> bits for word in window]
@@ -315,7 +315,7 @@ def _shifted(window: list[Words], bits: Words) -> list[Words]:
 
 def _lease_fits(image: Image, offset: Ints, end: Ints) -> Flags:
     """Return a mask of the records whose remainder is exactly a lease tag and a varint of at most nine bytes."""
-    rows = image.pieces(offset, 16)
+    rows = image.gather(offset, 16)
     word = np.ascontiguousarray(rows[:, 1:9]).view("<u8").reshape(-1)
     terminators = ~word & np.uint64(0x8080_8080_8080_8080)
     bits = np.bitwise_count(terminators ^ (terminators - np.uint64(1))).astype(np.int64)
@@ -323,5 +323,5 @@ def _lease_fits(image: Image, offset: Ints, end: Ints) -> Flags:
     ends_in_word = (terminators != 0) & (bits == 8 * size)
     ends_after_word = (terminators == 0) & (size == 9) & (rows[:, 9] < 0x80)
     fits: Flags = ends_in_word | ends_after_word
-    fits &= rows[:, 0] == _LEASE
+    fits &= rows[:, 0] == _LEASE_TAG
     return fits

@@ -30,19 +30,26 @@ from typing import Any, BinaryIO
 import numpy as np
 
 from etcd_dr.boltdb.arrays import Flags, Image, Ints, Words
-from etcd_dr.boltdb.buckets import Bucket, leaves_of
-from etcd_dr.boltdb.crc import joined
+from etcd_dr.boltdb.buckets import Bucket, read_leaves
+from etcd_dr.boltdb.crc import combine_crc32c
 from etcd_dr.boltdb.findings import Findings, PlainFindings
-from etcd_dr.boltdb.hashes import COUNTED_AT_ONCE, MARKED_AT_ONCE, DropMarks, Partitioning, Segment, WordStore
+from etcd_dr.boltdb.hashes import (
+    COUNT_PARTITION_RECORDS,
+    MARK_PARTITION_RECORDS,
+    DropMarks,
+    Partitioning,
+    Segment,
+    WordStore,
+)
 from etcd_dr.boltdb.keys import RevisionKeys
-from etcd_dr.boltdb.keyspace import MAX_REVISION, WHERE, Keyspace, Records
+from etcd_dr.boltdb.keyspace import KEY_BUCKET_LABEL, MAX_REVISION, Keyspace, RecordBatch
 from etcd_dr.boltdb.keyvalue import KeyHasher, UserKeys
 from etcd_dr.boltdb.source import OpenedSource
 from etcd_dr.boltdb.tree import Pages, UnevenTree, claim, walk_above_leaves
-from etcd_dr.boltdb.usage import PrefixCount
+from etcd_dr.boltdb.usage import PrefixCounter
 from etcd_dr.boltdb.window import Window
-from etcd_dr.boltdb.worker_pool import Spill, TaskQueue, WorkerPool
-from etcd_dr.domain.usage import Figures
+from etcd_dr.boltdb.worker_pool import SpillFiles, TaskQueue, WorkerPool
+from etcd_dr.domain.usage import UsageCounts
 from etcd_dr.errors import FileUnreadable
 
 _NO_WORDS = np.zeros(0, dtype=np.uint64)
@@ -99,7 +106,7 @@ PHASES: dict[str, type[Phase]] = {phase.__name__: phase for phase in (CheckChunk
 
 
 @dataclass(frozen=True, slots=True)
-class Result:
+class TaskResult:
     """The result of one task. Only the fields that apply to its phase are set."""
 
     number: int
@@ -120,7 +127,7 @@ class Result:
 
 
 @dataclass(frozen=True, slots=True)
-class Table:
+class ChunkTable:
     """The record count and the location of the key hashes for each chunk."""
 
     counts: Sequence[int]
@@ -135,29 +142,33 @@ class Table:
         return np.concatenate([[0], np.cumsum(self.counts, dtype=np.int64)])
 
 
-def keyspace_of(pages: Pages, bucket: Bucket, *, look_later: bool = True) -> Keyspace:
+def open_keyspace(pages: Pages, bucket: Bucket, *, defer_leaves: bool = True) -> Keyspace:
     """Traverse the `key` bucket. With `defer_leaves`, reading its records may later raise UnevenTree."""
-    if look_later and bucket.root != 0:
+    if defer_leaves and bucket.root != 0:
         return Keyspace(pages, walk_above_leaves(pages, bucket.root, order=RevisionKeys, where=bucket.where))
-    return Keyspace(pages, leaves_of(pages, bucket, order=RevisionKeys))
+    return Keyspace(pages, read_leaves(pages, bucket, order=RevisionKeys))
 
 
-class Worker:
+class TaskRunner:
     """Runs the tasks of each phase within one process."""
 
     def __init__(
-        self, keyspace: Keyspace, store: WordStore, hasher: KeyHasher, new_marks: Callable[[int], DropMarks] = DropMarks
+        self,
+        keyspace: Keyspace,
+        store: WordStore,
+        hasher: KeyHasher,
+        create_marks: Callable[[int], DropMarks] = DropMarks,
     ) -> None:
         self._keyspace = keyspace
         self._store = store
-        self._new_marks = new_marks
+        self._create_marks = create_marks
         self._hasher = hasher
-        self.table = Table((), ())
+        self.table = ChunkTable((), ())
         """The result of the `CheckChunk` phase. It must be set before any other phase runs."""
 
     @cached_property
-    def usage(self) -> PrefixCount:
-        return PrefixCount(self._keyspace)
+    def usage(self) -> PrefixCounter:
+        return PrefixCounter(self._keyspace)
 
     def queue_length(self, phase: Phase) -> int:
         """Return the number of tasks (chunks or key partitions) in a phase."""
@@ -168,11 +179,11 @@ class Worker:
     @cached_property
     def dropped(self) -> DropMarks:
         """The bitmap of records that a compaction would drop. It is initially empty."""
-        return self._new_marks(self.table.record_count)
+        return self._create_marks(self.table.record_count)
 
-    def perform(self, phase: Phase, queue: Iterable[int]) -> list[Result]:
+    def perform(self, phase: Phase, queue: Iterable[int]) -> list[TaskResult]:
         """Run tasks until the queue is empty, and return their results."""
-        handlers: dict[type[Phase], Callable[[Any, int], Result]] = {
+        handlers: dict[type[Phase], Callable[[Any, int], TaskResult]] = {
             CheckChunk: self._check,
             CountLive: self._count_live,
             MarkDropped: self._mark_dropped,
@@ -182,28 +193,28 @@ class Worker:
         self._keyspace.release()
         return results
 
-    def overflowing(self, checked: Result) -> tuple[Ints, Ints]:
+    def unclaimed_overflow(self, checked: TaskResult) -> tuple[Ints, Ints]:
         """Return the page IDs and overflow counts of a chunk's leaves that have unclaimed overflow pages."""
         keyspace = self._keyspace
         words = self._store.read(
-            checked.overflowing, otherwise=lambda: keyspace.overflowing(keyspace.spans(checked.number))
+            checked.overflowing, recompute=lambda: keyspace.unclaimed_overflow(keyspace.spans(checked.number))
         )
         return words[::2].view(np.int64), words[1::2].view(np.int64)
 
-    def count_by_prefix(self, checked: Sequence[Result]) -> dict[bytes, Figures]:
+    def count_by_prefix(self, checked: Sequence[TaskResult]) -> dict[bytes, UsageCounts]:
         """Return the usage by key prefix. `MarkDropped` must have run over all records."""
-        return self.usage.figures(
-            (self._of_each_record(result.number, result.usage, self.usage.words), self.dropped.between(*ordinals))
+        return self.usage.summarize(
+            (self._load_or_recompute(result.number, result.usage, self.usage.encode), self.dropped.between(*ordinals))
             for result, ordinals in zip(checked, pairwise(self.table.bases().tolist()), strict=True)
         )
 
     def _partitioning(self, phase: CountLive | MarkDropped) -> Partitioning:
         # Without stored hashes, each partition costs a pass over all records, so use fewer and larger partitions.
         is_small = isinstance(phase, MarkDropped) and None not in self.table.segments
-        at_once = MARKED_AT_ONCE if is_small else COUNTED_AT_ONCE
-        return Partitioning.of(self.table.record_count, at_once=at_once)
+        at_once = MARK_PARTITION_RECORDS if is_small else COUNT_PARTITION_RECORDS
+        return Partitioning.for_records(self.table.record_count, max_records=at_once)
 
-    def _check(self, phase: CheckChunk, chunk: int) -> Result:
+    def _check(self, phase: CheckChunk, chunk: int) -> TaskResult:
         findings = Findings()
         checksum = byte_count = record_count = last_revision = 0
         overflowing = [_NO_WORDS]
@@ -213,11 +224,11 @@ class Worker:
             for records in self._keyspace.records(chunk, findings):
                 if phase.sums:
                     part, part_bytes = self._keyspace.checksum(records)
-                    checksum = joined(checksum, part, part_bytes)
+                    checksum = combine_crc32c(checksum, part, part_bytes)
                     byte_count += part_bytes
                 record_count += len(records)
                 last_revision = int(records.keys.main[-1]) if len(records) else last_revision
-                overflowing.append(self._keyspace.overflowing(records.spans))
+                overflowing.append(self._keyspace.unclaimed_overflow(records.spans))
                 validates_values = phase.values and len(records) > 0 and last_revision > phase.values_behind
                 if validates_values or phase.hashes or phase.usage:
                     keys = self._keyspace.user_keys(records)
@@ -226,10 +237,10 @@ class Worker:
                     if phase.hashes:
                         hashes.append(self._key_hashes(records, keys))
                     if phase.usage:
-                        usage.append(self.usage.words(records, keys))
+                        usage.append(self.usage.encode(records, keys))
         except UnevenTree:
-            return Result(chunk, is_uneven=True)
-        return Result(
+            return TaskResult(chunk, is_uneven=True)
+        return TaskResult(
             chunk,
             checksum=checksum,
             byte_count=byte_count,
@@ -241,35 +252,35 @@ class Worker:
             findings=findings.to_plain(),
         )
 
-    def _count_live(self, phase: CountLive, partition: int) -> Result:
+    def _count_live(self, phase: CountLive, partition: int) -> TaskResult:
         count = self.table.record_count
         live = self._partitioning(phase).count_live(self._hashes(count), partition, record_count=count)
-        return Result(partition, live_count=live)
+        return TaskResult(partition, live_count=live)
 
-    def _mark_dropped(self, phase: MarkDropped, partition: int) -> Result:
+    def _mark_dropped(self, phase: MarkDropped, partition: int) -> TaskResult:
         live = self._partitioning(phase).mark_dropped(
             self._hashes(phase.end),
             partition,
             record_count=phase.end,
             marks=self.dropped,
-            also=self._hasher.of_empty_key if phase.before_bump else None,
+            dropped_hash=self._hasher.empty_key_hash if phase.before_bump else None,
         )
-        return Result(partition, live_count=live)
+        return TaskResult(partition, live_count=live)
 
-    def _hash(self, phase: HashChunk, chunk: int) -> Result:
+    def _hash(self, phase: HashChunk, chunk: int) -> TaskResult:
         findings = Findings()
         base = int(self.table.bases()[chunk])
         checksum = 0
         byte_count = 0
         for records in self._keyspace.records(chunk, findings):
-            included = self._counts_in(phase, records, base)
+            included = self._hash_mask(phase, records, base)
             part, part_bytes = self._keyspace.checksum(records, None if included.all() else included)
-            checksum = joined(checksum, part, part_bytes)
+            checksum = combine_crc32c(checksum, part, part_bytes)
             byte_count += part_bytes
             base += len(records)
-        return Result(chunk, checksum=checksum, byte_count=byte_count, findings=findings.to_plain())
+        return TaskResult(chunk, checksum=checksum, byte_count=byte_count, findings=findings.to_plain())
 
-    def _counts_in(self, phase: HashChunk, records: Records, base: int) -> Flags:
+    def _hash_mask(self, phase: HashChunk, records: RecordBatch, base: int) -> Flags:
         """Return a mask of the records that contribute to HashKV."""
         ordinals = base + np.arange(len(records), dtype=np.int64)
         included = ordinals < phase.end
@@ -283,26 +294,26 @@ class Worker:
         """Yield the key hashes of the records below ordinal `end`, one chunk at a time."""
         for chunk, base in enumerate(self.table.bases()[:-1].tolist()):
             if base < end:
-                yield self._of_each_record(chunk, self.table.segments[chunk], self._key_hashes)[: end - base]
+                yield self._load_or_recompute(chunk, self.table.segments[chunk], self._key_hashes)[: end - base]
 
-    def _key_hashes(self, records: Records, keys: UserKeys) -> Words:
+    def _key_hashes(self, records: RecordBatch, keys: UserKeys) -> Words:
         return self._keyspace.key_hashes(records, keys, self._hasher)
 
-    def _of_each_record(
-        self, chunk: int, segment: Segment | None, encode: Callable[[Records, UserKeys], Words]
+    def _load_or_recompute(
+        self, chunk: int, segment: Segment | None, encode: Callable[[RecordBatch, UserKeys], Words]
     ) -> Words:
         def recompute() -> Words:
             parts = self._keyspace.records(chunk, Findings())
             return np.concatenate([encode(records, self._keyspace.user_keys(records)) for records in parts])
 
-        return self._store.read(segment, otherwise=recompute)
+        return self._store.read(segment, recompute=recompute)
 
 
-def _nothing() -> None:
+def _noop() -> None:
     """Do nothing."""
 
 
-class SharedReader:
+class ParallelDatabaseReader:
     """Distributes the tasks of each phase between this process and the workers.
 
     `stop` is called before each local task, and its exceptions propagate.
@@ -314,38 +325,40 @@ class SharedReader:
         self._pages = pages
         self._bucket = bucket
         self._pool = pool
-        self._stop = stop or _nothing
+        self._stop = stop or _noop
         self._salt = os.urandom(16)
-        self._table = Table((), ())
-        self._checked: list[Result] = []
-        self._keyspace, self._worker = self._begun(look_later=True)
+        self._table = ChunkTable((), ())
+        self._checked: list[TaskResult] = []
+        self._keyspace, self._worker = self._prepare(defer_leaves=True)
 
-    def check(self, phase: CheckChunk, *, findings: Findings, meanwhile: Callable[[], None] = _nothing) -> list[Result]:
+    def check(
+        self, phase: CheckChunk, *, findings: Findings, meanwhile: Callable[[], None] = _noop
+    ) -> list[TaskResult]:
         """Check all records, add any damage to `findings`, and return one result per chunk in order."""
         results = self.perform(phase, meanwhile=meanwhile)
         if any(result.is_uneven for result in results):
             # bbolt never writes an unbalanced tree. Restart with a full traversal and without workers.
             self._pool.stop()
             self._pages.claimed[np.unpackbits(self._claimed_by_walk, count=self._pages.limit).view(np.bool_)] = False
-            self._keyspace, self._worker = self._begun(look_later=False)
+            self._keyspace, self._worker = self._prepare(defer_leaves=False)
             results = self.perform(phase)
         findings.merge(self._walk_findings)
         for result in results:
             if result.findings is not None:
                 findings.merge(Findings.from_plain(result.findings))
         for result in results:
-            page, overflow = self._worker.overflowing(result)
+            page, overflow = self._worker.unclaimed_overflow(result)
             if len(page):
-                claim(self._pages.noting(findings), page + 1, overflow - 1, where=WHERE)
-        self._table = Table([result.record_count for result in results], [result.segment for result in results])
+                claim(self._pages.with_findings(findings), page + 1, overflow - 1, where=KEY_BUCKET_LABEL)
+        self._table = ChunkTable([result.record_count for result in results], [result.segment for result in results])
         self._checked = results
         self._worker.table = self._table
         self._pool.send({"table": [self._table.counts, self._table.segments]})
         return results
 
     def perform(
-        self, phase: Phase, *, numbers: Sequence[int] | None = None, meanwhile: Callable[[], None] = _nothing
-    ) -> list[Result]:
+        self, phase: Phase, *, numbers: Sequence[int] | None = None, meanwhile: Callable[[], None] = _noop
+    ) -> list[TaskResult]:
         """Run the tasks in `numbers` (by default, all tasks of the phase), and return their results in order.
 
         `meanwhile` is called in this process while the workers start on the queue.
@@ -361,15 +374,15 @@ class SharedReader:
         results = {
             result.number: result for result in self._worker.perform(phase, self._until_stopped(self._pool.queue))
         }
-        for response in self._pool.answers():
-            results.update({fields["number"]: Result(**fields) for fields in response})
+        for response in self._pool.collect_responses():
+            results.update({fields["number"]: TaskResult(**fields) for fields in response})
         unfinished = sorted(set(numbers) - results.keys())
         results.update(
             {result.number: result for result in self._worker.perform(phase, self._until_stopped(unfinished))}
         )
         return [results[number] for number in numbers]
 
-    def hash_up_to(self, *, end: int, compacted: int, compact_revision: int) -> list[Result]:
+    def hash_up_to(self, *, end: int, compacted: int, compact_revision: int) -> list[TaskResult]:
         """Return the checksum and size of each chunk's contribution to HashKV (see `HashChunk`).
 
         If all records of a chunk contribute, the checksum from the check phase is reused.
@@ -394,11 +407,11 @@ class SharedReader:
             results[number] = result
         return [result for result in results if result is not None]
 
-    def count_by_prefix(self) -> dict[bytes, Figures]:
+    def count_by_prefix(self) -> dict[bytes, UsageCounts]:
         """Return the usage by key prefix. `MarkDropped` must have run over all records."""
         return self._worker.count_by_prefix(self._checked)
 
-    def living(self) -> Iterator[memoryview]:
+    def iter_live(self) -> Iterator[memoryview]:
         """Yield the live records, newest first. `MarkDropped` must have run over all records."""
         end = self._table.record_count
         for chunk in self._until_stopped(reversed(range(self._keyspace.chunk_count))):
@@ -426,7 +439,7 @@ class SharedReader:
             self._stop()
             yield number
 
-    def _begun(self, *, look_later: bool) -> tuple[Keyspace, Worker]:
+    def _prepare(self, *, defer_leaves: bool) -> tuple[Keyspace, TaskRunner]:
         """Traverse the tree, and initialize the task runners of this process and its workers."""
         if self._bucket.root == 0:
             self._pool.stop()  # An inline bucket is smaller than a page.
@@ -439,23 +452,23 @@ class SharedReader:
                     "high_water": self._pages.high_water,
                     "root": self._bucket.root,
                     "salt": self._salt.hex(),
-                    "most_bytes": self._pool.spill.most_bytes,
+                    "most_bytes": self._pool.spill.max_bytes,
                 }
             }
         )
         self._walk_findings = Findings()
-        pages = self._pages.noting(self._walk_findings)
+        pages = self._pages.with_findings(self._walk_findings)
         claimed_before = np.packbits(pages.claimed)
-        keyspace = keyspace_of(pages, self._bucket, look_later=look_later)
+        keyspace = open_keyspace(pages, self._bucket, defer_leaves=defer_leaves)
         hasher = KeyHasher(self._salt)
         self._claimed_by_walk = np.packbits(pages.claimed) & ~claimed_before
         if self._walk_findings.is_incomplete:
             self._pool.stop()
         spill = self._pool.spill
         if not self._pool.has_workers:
-            return keyspace, Worker(keyspace, WordStore(spill), hasher)
+            return keyspace, TaskRunner(keyspace, WordStore(spill), hasher)
         workers = [
-            _sharing(keyspace, hasher, spill, self._pool.marks_file, process_index)
+            _create_shared_runner(keyspace, hasher, spill, self._pool.marks_file, process_index)
             for process_index in range(len(spill.files))
         ]
         self._pool.fork(
@@ -464,17 +477,19 @@ class SharedReader:
         return keyspace, workers[0]
 
 
-def _sharing(keyspace: Keyspace, hasher: KeyHasher, spill: Spill, marks_file: int, process_index: int) -> Worker:
-    create_marks = partial(DropMarks, file=marks_file, own=process_index, processes=len(spill.files))
-    return Worker(keyspace, WordStore(spill, process_index), hasher, create_marks)
+def _create_shared_runner(
+    keyspace: Keyspace, hasher: KeyHasher, spill: SpillFiles, marks_file: int, process_index: int
+) -> TaskRunner:
+    create_marks = partial(DropMarks, file=marks_file, process_index=process_index, processes=len(spill.files))
+    return TaskRunner(keyspace, WordStore(spill, process_index), hasher, create_marks)
 
 
 def _serve(
-    worker: Worker | None,
+    worker: TaskRunner | None,
     queue: TaskQueue,
     requests: BinaryIO,
     responses: BinaryIO,
-    open_runner: Callable[[dict[str, Any]], Worker] | None = None,
+    open_runner: Callable[[dict[str, Any]], TaskRunner] | None = None,
 ) -> None:
     """Handle requests until the end of the input. If `worker` is None, the first request must be `open`."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # The parent stops the workers. Avoid a second traceback.
@@ -483,7 +498,7 @@ def _serve(
         if "open" in message and open_runner is not None:
             worker = open_runner(message["open"])
         elif worker is not None and "table" in message:
-            worker.table = Table(*message["table"])
+            worker.table = ChunkTable(*message["table"])
         elif worker is not None:
             name, fields = message["perform"]
             results = worker.perform(PHASES[name](**fields), queue)
@@ -492,19 +507,19 @@ def _serve(
 
 
 def _main(number: int, file: int, queue: int, marks: int, *spill_files: int) -> None:
-    def open_runner(task: dict[str, Any]) -> Worker:
+    def open_runner(task: dict[str, Any]) -> TaskRunner:
         """Create the task runner. Traversal findings are discarded, because the parent reports the same ones."""
         source = OpenedSource("", memoryview(mmap.mmap(file, task["size"], prot=mmap.PROT_READ)), file)
-        pages = Pages.of(
+        pages = Pages.create(
             Image(source.view, data_size=source.data_size),
             page_size=task["page_size"],
             high_water=task["high_water"],
             findings=Findings(),
             window=Window(source),
         )
-        keyspace = keyspace_of(pages, Bucket(b"key", WHERE, task["root"], 0, 0, 0))
+        keyspace = open_keyspace(pages, Bucket(b"key", KEY_BUCKET_LABEL, task["root"], 0, 0, 0))
         hasher = KeyHasher(bytes.fromhex(task["salt"]))
-        return _sharing(keyspace, hasher, Spill(spill_files, task["most_bytes"]), marks, number)
+        return _create_shared_runner(keyspace, hasher, SpillFiles(spill_files, task["most_bytes"]), marks, number)
 
     with suppress(FileUnreadable):  # The parent repeats the read and reports the error.
         _serve(None, TaskQueue(queue), sys.stdin.buffer, sys.stdout.buffer, open_runner)

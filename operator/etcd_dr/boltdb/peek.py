@@ -19,34 +19,34 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
 from itertools import islice
 
-from etcd_dr.boltdb.contents import Contents
+from etcd_dr.boltdb.contents import DatabaseMetadata
 from etcd_dr.boltdb.findings import Findings
 from etcd_dr.boltdb.single_pages import (
+    BUCKET_HEADER,
     HEAD_BYTES,
-    IN_BUCKET,
     MAGIC,
     MAX_DEPTH,
     PAGE_HEADER,
     Element,
     Meta,
-    Page,
     PageReader,
     PeekFailed,
     ReadAt,
+    TreePage,
     read_meta,
 )
 from etcd_dr.boltdb.source import TRAILER_BYTES, TRAILER_MODULUS
-from etcd_dr.domain.database import DatabasePeek, KeyVersion, StoredVersions, key_of
+from etcd_dr.domain.database import DatabasePeek, KeyVersion, StoredVersions, parse_record_key
 from etcd_dr.errors import RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint
 
 _FILLERS = b"\0\t\n\r\x1a \xff"
 _CHUNK_BYTES = 1 << 20
-_MOST_LOOKED_AT = 20_000
+_MAX_SAMPLE_CANDIDATES = 20_000
 _TOMBSTONE_BYTES = 18  # revision.go: 8 bytes main, '_', 8 bytes sub, and 't' for a deletion
 
 
-class NothingWritten(PeekFailed):
+class EmptyDatabase(PeekFailed):
     """Raised for a valid but empty database, which etcd leaves if it exits before creating all its buckets."""
 
 
@@ -57,9 +57,9 @@ def peek(read_at: ReadAt, *, is_in_use: bool = False) -> DatabasePeek:
     consistent result, because bbolt never overwrites pages that are reachable from the newest meta page.
     """
     pages, buckets = open_buckets(read_at)
-    contents = _contents(pages, buckets)
+    contents = _read_metadata(pages, buckets)
     result = replace(
-        _peeked(contents),
+        _build_peek(contents),
         # A store without any record is at revision 1 (mvcc/kvstore.go, NewStore).
         revision=max(1, contents.compact_revision, revision_of(_last_key(pages, buckets[b"key"]))),
         consistent_index=contents.consistent_index,
@@ -77,25 +77,25 @@ def peek_records(read_at: ReadAt) -> tuple[DatabasePeek, bool]:
     damaged.
     """
     pages, buckets = open_buckets(read_at)
-    result = _peeked(_contents(pages, buckets))
+    result = _build_peek(_read_metadata(pages, buckets))
     return result, _newest_txid(read_at) == pages.txid
 
 
-def _contents(pages: PageReader, buckets: Mapping[bytes, bytes]) -> Contents:
+def _read_metadata(pages: PageReader, buckets: Mapping[bytes, bytes]) -> DatabaseMetadata:
     """Read the metadata buckets.
 
     Unparsable records are ignored, because they may result from a concurrent write or a newer etcd version.
     """
-    contents = Contents(Findings())
+    contents = DatabaseMetadata(Findings())
     for name in (b"meta", b"members", b"members_removed", b"cluster"):
         if name not in buckets:
             continue
-        for element in _records_in(pages, buckets[name]):
-            contents.take(name, element.key, memoryview(element.value))
+        for element in _iter_bucket_elements(pages, buckets[name]):
+            contents.add_record(name, element.key, memoryview(element.value))
     return contents
 
 
-def _peeked(contents: Contents) -> DatabasePeek:
+def _build_peek(contents: DatabaseMetadata) -> DatabasePeek:
     return DatabasePeek(
         revision=0,
         consistent_index=None,
@@ -126,10 +126,10 @@ def open_buckets(read_at: ReadAt) -> tuple[PageReader, dict[bytes, bytes]]:
     """Return a page reader and the raw entry of each top-level bucket."""
     meta = _newest_meta(read_at)
     pages = PageReader(read_at, meta)
-    buckets = {element.key: element.value for element in leaves_below(pages, meta.root) if element.is_bucket}
+    buckets = {element.key: element.value for element in iter_leaf_elements(pages, meta.root) if element.is_bucket}
     if b"key" not in buckets or b"meta" not in buckets:
-        if not any(True for bucket in buckets.values() for _ in _records_in(pages, bucket)):
-            raise NothingWritten("the database contains no data")
+        if not any(True for bucket in buckets.values() for _ in _iter_bucket_elements(pages, bucket)):
+            raise EmptyDatabase("the database contains no data")
         raise PeekFailed("not an etcd database: bucket `key` or bucket `meta` is missing")
     return pages, buckets
 
@@ -172,7 +172,7 @@ def _chunks(read_at: ReadAt, start: int, end: int) -> Iterator[bytes]:
         yield bytes(read_at(offset, min(_CHUNK_BYTES, end - offset)))
 
 
-def leaves_below(pages: PageReader, root: int) -> Iterator[Element]:
+def iter_leaf_elements(pages: PageReader, root: int) -> Iterator[Element]:
     """Yield the elements of all leaves under `root`. Use this only for small buckets."""
     pending = [(root, 1)]
     visited_count = 0
@@ -188,13 +188,13 @@ def leaves_below(pages: PageReader, root: int) -> Iterator[Element]:
             yield from page.elements()
 
 
-def _records_in(pages: PageReader, bucket: bytes) -> Iterator[Element]:
-    inline, root = _opened_bucket(bucket)
-    return inline.elements() if inline is not None else leaves_below(pages, root)
+def _iter_bucket_elements(pages: PageReader, bucket: bytes) -> Iterator[Element]:
+    inline, root = _open_bucket(bucket)
+    return inline.elements() if inline is not None else iter_leaf_elements(pages, root)
 
 
 def _last_key(pages: PageReader, bucket: bytes) -> bytes | None:
-    page, root = _opened_bucket(bucket)
+    page, root = _open_bucket(bucket)
     depth = 0
     if page is None:
         page = pages.page(root)
@@ -211,12 +211,12 @@ def _last_key(pages: PageReader, bucket: bytes) -> bytes | None:
     return key
 
 
-def _opened_bucket(bucket: bytes) -> tuple[Page | None, int]:
+def _open_bucket(bucket: bytes) -> tuple[TreePage | None, int]:
     """Return (page, 0) for an inline bucket, or (None, root page ID) for a regular bucket."""
-    if len(bucket) < IN_BUCKET.size:
+    if len(bucket) < BUCKET_HEADER.size:
         raise PeekFailed("a bucket header is too short")
-    root, _ = IN_BUCKET.unpack_from(bucket)
-    return (None, root) if root else (Page(bucket[IN_BUCKET.size :]), 0)
+    root, _ = BUCKET_HEADER.unpack_from(bucket)
+    return (None, root) if root else (TreePage(bucket[BUCKET_HEADER.size :]), 0)
 
 
 def revision_of(key: bytes | None) -> int:
@@ -233,9 +233,9 @@ def records_backwards(read_at: ReadAt) -> Iterator[tuple[bytes, memoryview]]:
         yield from page.records_backwards()
 
 
-def _leaves_backwards(read_at: ReadAt) -> Iterator[Page]:
+def _leaves_backwards(read_at: ReadAt) -> Iterator[TreePage]:
     pages, buckets = open_buckets(read_at)
-    page, root = _opened_bucket(buckets[b"key"])
+    page, root = _open_bucket(buckets[b"key"])
     pending = [[root]] if page is None else []
     if page is not None:
         yield page
@@ -258,15 +258,15 @@ class FileVersions:
     def __init__(self, read_at: ReadAt) -> None:
         self._read_at = read_at
         pages, buckets = open_buckets(read_at)
-        metadata = {element.key: element.value for element in _records_in(pages, buckets[b"meta"])}
+        metadata = {element.key: element.value for element in _iter_bucket_elements(pages, buckets[b"meta"])}
         scheduled, finished = (
             revision_of(metadata.get(name)) for name in (b"scheduledCompactRev", b"finishedCompactRev")
         )
         self.compact_revision = max(scheduled, finished)
-        self.revision = max(1, self.compact_revision, *(revision_of(key) for key, _ in self._first()))
-        self._single_up_to = finished if finished >= scheduled else 0
+        self.revision = max(1, self.compact_revision, *(revision_of(key) for key, _ in self._newest_record()))
+        self._unique_up_to_revision = finished if finished >= scheduled else 0
 
-    def _first(self) -> Iterator[tuple[bytes, memoryview]]:
+    def _newest_record(self) -> Iterator[tuple[bytes, memoryview]]:
         for record in records_backwards(self._read_at):
             yield record
             return
@@ -284,17 +284,17 @@ class FileVersions:
         """Yield (key, encoded record) for each live key, newest first."""
         return ((key, record) for _, key, record in self._live())
 
-    def some_records(self, most: int) -> dict[bytes, bytes]:
+    def sample_records(self, max_count: int) -> dict[bytes, bytes]:
         """Return an evenly spaced sample of the most recent live records, indexed by revision key."""
-        revision_keys = [revision_key for revision_key, _, _ in islice(self._live(), _MOST_LOOKED_AT)]
-        return self.records_at(revision_keys[:: -(-len(revision_keys) // most) or 1])
+        revision_keys = [revision_key for revision_key, _, _ in islice(self._live(), _MAX_SAMPLE_CANDIDATES)]
+        return self.records_at(revision_keys[:: -(-len(revision_keys) // max_count) or 1])
 
-    def records_at(self, places: Iterable[bytes]) -> dict[bytes, bytes]:
+    def records_at(self, revision_keys: Iterable[bytes]) -> dict[bytes, bytes]:
         """Look up records by revision key. Records removed by compaction are omitted."""
         pages, buckets = open_buckets(self._read_at)
-        inline, root = _opened_bucket(buckets[b"key"])
+        inline, root = _open_bucket(buckets[b"key"])
         records = {}
-        for revision_key in places:
+        for revision_key in revision_keys:
             page = pages.page(root) if inline is None else inline
             for _ in range(MAX_DEPTH):
                 element = page.last_up_to(revision_key)
@@ -308,12 +308,12 @@ class FileVersions:
     def _live(self) -> Iterator[tuple[bytes, bytes, memoryview]]:
         visited: set[int] = set()
         for revision_key, record in records_backwards(self._read_at):
-            key = key_of(record)
+            key = parse_record_key(record)
             key_hash = hash(key)
             is_deletion = len(revision_key) == _TOMBSTONE_BYTES
             if not key or key_hash in visited:
                 continue
-            if is_deletion or revision_of(revision_key) > self._single_up_to:
+            if is_deletion or revision_of(revision_key) > self._unique_up_to_revision:
                 visited.add(key_hash)
             if not is_deletion:
                 yield revision_key, key, record
@@ -322,7 +322,7 @@ class FileVersions:
         """Yield the live keys."""
         return (key for key, _ in self.live())
 
-    def at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
+    def versions_at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
         """Return the version of each key at its requested revision, omitting keys that did not exist then.
 
         Raises RevisionUnavailable if a requested revision has been compacted.
@@ -342,7 +342,7 @@ class FileVersions:
         for revision_key, record in records_backwards(self._read_at):
             if not missing:
                 break
-            key = key_of(record)
+            key = parse_record_key(record)
             revision = revision_of(revision_key)
             if key in missing and revision <= missing[key]:
                 del missing[key]

@@ -10,46 +10,46 @@ from pathlib import Path
 import numpy as np
 
 from etcd_dr.boltdb.arrays import Ints, Words
-from etcd_dr.boltdb.buckets import KEY_BUCKET, entries_of, open_database
-from etcd_dr.boltdb.examination import need_whole, open_records
+from etcd_dr.boltdb.buckets import KEY_BUCKET, iter_entries, open_database
+from etcd_dr.boltdb.examination import open_records, raise_if_damaged
 from etcd_dr.boltdb.findings import Findings
-from etcd_dr.boltdb.hashes import MARKED_AT_ONCE, DropMarks, Partitioning, WordStore
-from etcd_dr.boltdb.keyspace import Records
-from etcd_dr.boltdb.parallel import CheckChunk, MarkDropped, SharedReader, keyspace_of
-from etcd_dr.boltdb.source import OpenedSource, opened
+from etcd_dr.boltdb.hashes import MARK_PARTITION_RECORDS, DropMarks, Partitioning, WordStore
+from etcd_dr.boltdb.keyspace import RecordBatch
+from etcd_dr.boltdb.parallel import CheckChunk, MarkDropped, ParallelDatabaseReader, open_keyspace
+from etcd_dr.boltdb.source import OpenedSource, open_source
 from etcd_dr.boltdb.tree import UnevenTree
-from etcd_dr.boltdb.worker_pool import WorkerPool, spill_for
-from etcd_dr.domain.database import key_of
+from etcd_dr.boltdb.worker_pool import WorkerPool, open_spill_files
+from etcd_dr.domain.database import parse_record_key
 
-_READ_AT_ONCE_BYTES = 1 << 20
+_READ_BATCH_BYTES = 1 << 20
 _HEAD_BYTES = 64
 """The number of leading key bytes to search. It covers the longest prefix, the resource and some object names."""
 
 
-def records_of(source: OpenedSource, name: bytes) -> Iterator[tuple[bytes, bytes, int]]:
+def iter_bucket_records(source: OpenedSource, name: bytes) -> Iterator[tuple[bytes, bytes, int]]:
     """Yield (key, value, file offset of the value) for each record of a top-level bucket. Raises SnapshotDamaged."""
     findings = Findings()
     database = open_database(source, findings, in_place=False)
     bucket = database.bucket(name) if database is not None else None
     if database is not None and bucket is not None and not findings.error_count:
-        for entry in entries_of(database.pages, bucket):
+        for entry in iter_entries(database.pages, bucket):
             if findings.error_count:
                 break
             yield entry.key, bytes(entry.value), entry.offset
-    need_whole(source, findings)
+    raise_if_damaged(source, findings)
 
 
-def living_records_of(
+def iter_live_records(
     source: OpenedSource, pool: WorkerPool, *, stop: Callable[[], object] | None = None
 ) -> Iterator[tuple[bytes, memoryview]]:
     """Return an iterator over the live keys and their records, newest first. Raises SnapshotDamaged."""
     findings = Findings()
     database, bucket = open_records(source, findings, in_place=False)
-    reader = SharedReader(database.pages, bucket, pool, stop=stop)
+    reader = ParallelDatabaseReader(database.pages, bucket, pool, stop=stop)
     results = reader.check(CheckChunk(values=False, hashes=True, sums=False), findings=findings)
-    need_whole(source, findings)
+    raise_if_damaged(source, findings)
     reader.perform(MarkDropped(sum(result.record_count for result in results)))
-    return ((key, record) for record in reader.living() if (key := key_of(record)))
+    return ((key, record) for record in reader.iter_live() if (key := parse_record_key(record)))
 
 
 def find_records(
@@ -62,27 +62,27 @@ def find_records(
 
     Raises SnapshotDamaged or FileUnreadable. Exceptions from `stop` propagate.
     """
-    with spill_for(source, directory=scratch) as spill:
+    with open_spill_files(source, directory=scratch) as spill:
         try:
-            matches = _Found(source, words, WordStore(spill), stop, look_later=True)
+            matches = _KeyMatches(source, words, WordStore(spill), stop, defer_leaves=True)
         except UnevenTree:
-            matches = _Found(source, words, WordStore(spill), stop, look_later=False)
+            matches = _KeyMatches(source, words, WordStore(spill), stop, defer_leaves=False)
         marks = DropMarks(matches.count)
-        parts = Partitioning.of(matches.count, at_once=MARKED_AT_ONCE)
+        parts = Partitioning.for_records(matches.count, max_records=MARK_PARTITION_RECORDS)
         for partition in range(parts.count):
             hashes = (np.ascontiguousarray(rows[:, 0]) for rows in matches.chunks())
             parts.mark_dropped(hashes, partition, record_count=matches.count, marks=marks)
         base = 0
         for rows in matches.chunks():
             _, offset, size = rows[~marks.between(base, base + len(rows))].T
-            cuts = np.flatnonzero(np.diff(np.cumsum(size) // _READ_AT_ONCE_BYTES)) + 1
+            cuts = np.flatnonzero(np.diff(np.cumsum(size) // _READ_BATCH_BYTES)) + 1
             for offsets, sizes in zip(np.split(offset, cuts), np.split(size, cuts), strict=True):
                 for record in source.read(offsets.tolist(), sizes.tolist()):
-                    yield key_of(record), memoryview(record)
+                    yield parse_record_key(record), memoryview(record)
             base += len(rows)
 
 
-class _Found:
+class _KeyMatches:
     """The records whose keys contain a search word, stored as rows of (tagged key hash, offset, size)."""
 
     def __init__(
@@ -92,7 +92,7 @@ class _Found:
         store: WordStore,
         stop: Callable[[], object] | None,
         *,
-        look_later: bool,
+        defer_leaves: bool,
     ) -> None:
         self._words = words
         self._store = store
@@ -102,32 +102,32 @@ class _Found:
         self.count = 0
         database = open_database(source, self._findings, in_place=False)
         bucket = database.bucket(KEY_BUCKET) if database is not None else None
-        need_whole(source, self._findings)
+        raise_if_damaged(source, self._findings)
         if database is None or bucket is None:
             return
-        self._keyspace = keyspace_of(database.pages, bucket, look_later=look_later)
+        self._keyspace = open_keyspace(database.pages, bucket, defer_leaves=defer_leaves)
         for chunk in range(self._keyspace.chunk_count):
-            if len(rows := self._searched(chunk)):
+            if len(rows := self._search_chunk(chunk)):
                 self._segments[chunk] = store.append(rows)
                 self.count += len(rows) // 3
         self._keyspace.release()
-        need_whole(source, self._findings)
+        raise_if_damaged(source, self._findings)
 
     def chunks(self) -> Iterator[Words]:
         """Yield batches of rows in revision order."""
         for chunk, segment in self._segments.items():
-            yield self._store.read(segment, otherwise=partial(self._searched, chunk)).reshape(-1, 3)
+            yield self._store.read(segment, recompute=partial(self._search_chunk, chunk)).reshape(-1, 3)
 
-    def _searched(self, chunk: int) -> Words:
+    def _search_chunk(self, chunk: int) -> Words:
         if self._stop is not None:
             self._stop()
         parts = self._keyspace.records(chunk, self._findings)
-        return np.concatenate([self._rows_of(records).reshape(-1) for records in parts]).view(np.uint64)
+        return np.concatenate([self._match_records(records).reshape(-1) for records in parts]).view(np.uint64)
 
-    def _rows_of(self, records: Records) -> Ints:
+    def _match_records(self, records: RecordBatch) -> Ints:
         keys = self._keyspace.user_keys(records)
         view = records.image.view
-        rows = _rows_with(records.image.pieces(keys.start, _HEAD_BYTES).tobytes(), self._words)
+        rows = _find_matching_rows(records.image.gather(keys.start, _HEAD_BYTES).tobytes(), self._words)
         hashes = {}
         for row, start, size in zip(rows, keys.start[rows].tolist(), keys.size[rows].tolist(), strict=True):
             key = bytes(view[start : start + size])
@@ -139,11 +139,11 @@ class _Found:
             | records.keys.take(np.array(rows, dtype=np.int64)).is_tombstone
         )
         value = records.value[rows]
-        offset = value + records.to_file[records.elements.owner[rows]]
+        offset = value + records.file_offset_delta[records.elements.page_index[rows]]
         return np.stack([tagged, offset, records.elements.end[rows] - value], axis=1)
 
 
-def _rows_with(heads: bytes, words: Sequence[bytes]) -> list[int]:
+def _find_matching_rows(heads: bytes, words: Sequence[bytes]) -> list[int]:
     """Return the sorted indexes of the rows in which a match starts."""
     rows: set[int] = set()
     for word in words:
@@ -154,7 +154,7 @@ def _rows_with(heads: bytes, words: Sequence[bytes]) -> list[int]:
     return sorted(rows)
 
 
-def later_records(
+def iter_record_hashes(
     path: Path, *, after: int, up_to: int, stop: Callable[[], object] | None = None
 ) -> Iterator[tuple[Words, Words, Ints]]:
     """Yield batches of (main revision, marked sub revision, value hash) for comparison with the change log.
@@ -162,11 +162,11 @@ def later_records(
     Only revisions in the range (`after`, `up_to`] are read, so a few changes in a large database are compared quickly.
     Raises SnapshotDamaged or FileUnreadable. Exceptions from `stop` propagate.
     """
-    with opened(path) as source:
+    with open_source(path) as source:
         for defer_leaves in (True, False):
             findings = Findings()
             database, bucket = open_records(source, findings, in_place=False)
-            keyspace = keyspace_of(database.pages, bucket, look_later=defer_leaves)
+            keyspace = open_keyspace(database.pages, bucket, defer_leaves=defer_leaves)
             chunks = range(max(0, keyspace.chunk_before(after)), keyspace.chunk_before(up_to) + 1)
             with suppress(UnevenTree):  # Detect an uneven tree before yielding any records.
                 for chunk in chunks:
@@ -176,7 +176,7 @@ def later_records(
             for records in keyspace.records(chunk, findings):
                 if stop is not None:
                     stop()
-                need_whole(source, findings)
+                raise_if_damaged(source, findings)
                 main = records.keys.main
                 view = records.image.view
                 if len(selected := np.flatnonzero((main > np.uint64(after)) & (main <= np.uint64(up_to)))):

@@ -27,33 +27,33 @@ import numpy as np
 from numpy.typing import NDArray
 
 from etcd_dr.boltdb.arrays import Flags, Image, Ints, Words
-from etcd_dr.boltdb.buckets import Bucket, entries_of, leaves_of
-from etcd_dr.boltdb.examination import need_whole, open_records
+from etcd_dr.boltdb.buckets import Bucket, iter_entries, read_leaves
+from etcd_dr.boltdb.examination import open_records, raise_if_damaged
 from etcd_dr.boltdb.findings import Findings
-from etcd_dr.boltdb.keys import REVISION_KEY, RevisionKeys
-from etcd_dr.boltdb.keyspace import Keyspace, Records
-from etcd_dr.boltdb.keyvalue import HEAD_BYTES, KeyHasher, are_first_versions, located
+from etcd_dr.boltdb.keys import REVISION_KEY_BYTES, RevisionKeys
+from etcd_dr.boltdb.keyspace import Keyspace, RecordBatch
+from etcd_dr.boltdb.keyvalue import HEAD_BYTES, KeyHasher, are_first_versions, locate_keys
 from etcd_dr.boltdb.source import OpenedSource
-from etcd_dr.domain.changes.payload import Changes, place_of
-from etcd_dr.domain.protobuf import message_of, signed
+from etcd_dr.domain.changes.payload import ChangeBatch, revision_key
+from etcd_dr.domain.protobuf import parse_protobuf, to_int64
 
 _COLUMNS = ("value", "end", "main", "marked_sub", "key")
 _TAG = np.uint64(1)
-_PLACE = np.dtype([("main", ">u8"), ("separator", "u1"), ("sub", ">u8"), ("mark", "u1")])
-_ROWS_AT_ONCE = 1 << 14
-_KINDS = {"value": np.int64, "end": np.int64, "main": np.uint64, "marked_sub": np.uint64, "key": np.uint64}
+_REVISION_KEY_DTYPE = np.dtype([("main", ">u8"), ("separator", "u1"), ("sub", ">u8"), ("mark", "u1")])
+_BATCH_ROWS = 1 << 14
+_COLUMN_DTYPES = {"value": np.int64, "end": np.int64, "main": np.uint64, "marked_sub": np.uint64, "key": np.uint64}
 _LEASE_TAG = 0x30
-_MOST_BYTES = 10
-_NONE = np.uint64(0)
-_LOOKED_AT_AT_ONCE = 1 << 16
-_MOST_OLD_BYTES = 64 << 20
+_MAX_VARINT_BYTES = 10
+_NO_LEASE = np.uint64(0)
+_LEASE_SCAN_ROWS = 1 << 16
+_MAX_REWRITE_BYTES = 64 << 20
 """The maximum total size of the existing records to rewrite."""
-_WORTH_GOING_ON = 0.05
+_MIN_MATCH_FRACTION = 0.05
 """The backward search stops at a chunk that contains at most this fraction of the keys that are still missing."""
 
 
 @dataclass(frozen=True, slots=True)
-class Rows:
+class RecordRows:
     """A columnar set of records: the byte range of each value in `image`, and its revision (see `RevisionKeys`)."""
 
     image: Image
@@ -65,7 +65,7 @@ class Rows:
     """The hash of each user key."""
 
     @classmethod
-    def none(cls) -> Rows:
+    def empty(cls) -> RecordRows:
         offsets = np.zeros(0, dtype=np.int64)
         numbers = np.zeros(0, dtype=np.uint64)
         return cls(Image(memoryview(b""), data_size=0), offsets, offsets, numbers, numbers, numbers)
@@ -77,7 +77,7 @@ class Rows:
     @property
     def key_size(self) -> Ints:
         """The size of each revision key in bytes."""
-        return REVISION_KEY + (self.marked_sub & _TAG).astype(np.int64)
+        return REVISION_KEY_BYTES + (self.marked_sub & _TAG).astype(np.int64)
 
     @property
     def size(self) -> Ints:
@@ -87,12 +87,12 @@ class Rows:
     def __len__(self) -> int:
         return len(self.end)
 
-    def take(self, index: Ints | Flags | slice) -> Rows:
-        return Rows(self.image, *(getattr(self, column)[index] for column in _COLUMNS))
+    def take(self, index: Ints | Flags | slice) -> RecordRows:
+        return RecordRows(self.image, *(getattr(self, column)[index] for column in _COLUMNS))
 
-    def places(self) -> NDArray[np.void]:
+    def encode_keys(self) -> NDArray[np.void]:
         """Encode the revision keys, padding each to the length of a tombstone key."""
-        encoded = np.zeros(len(self), dtype=_PLACE)
+        encoded = np.zeros(len(self), dtype=_REVISION_KEY_DTYPE)
         encoded["main"] = self.main
         encoded["separator"] = ord("_")
         encoded["sub"] = self.marked_sub >> _TAG
@@ -103,9 +103,11 @@ class Rows:
         return bytes(self.image.view[int(self.value[row]) : int(self.end[row])])
 
 
-def joined(parts: Sequence[Rows]) -> Rows:
+def concatenate_rows(parts: Sequence[RecordRows]) -> RecordRows:
     """Concatenate one or more sets of rows that refer to the same image."""
-    return Rows(parts[0].image, *(np.concatenate([getattr(part, column) for part in parts]) for column in _COLUMNS))
+    return RecordRows(
+        parts[0].image, *(np.concatenate([getattr(part, column) for part in parts]) for column in _COLUMNS)
+    )
 
 
 class OldRecords:
@@ -121,7 +123,7 @@ class OldRecords:
         self._findings = Findings()
         database, bucket = open_records(source, self._findings)
         self._database = database
-        self._leaves = leaves_of(database.pages, bucket, order=RevisionKeys)
+        self._leaves = read_leaves(database.pages, bucket, order=RevisionKeys)
         self._keyspace = Keyspace(database.pages, self._leaves)
         self._hasher = hasher
         self._buckets: dict[bytes, dict[bytes, bytes]] = {}
@@ -137,34 +139,34 @@ class OldRecords:
     def _read(self, bucket: Bucket | None) -> Iterator[tuple[bytes, bytes]]:
         pages = self._database.pages
         if bucket is not None:
-            for entry in entries_of(pages, bucket):
+            for entry in iter_entries(pages, bucket):
                 yield entry.key, bytes(entry.value)
-        need_whole(self._source, self._findings)
+        raise_if_damaged(self._source, self._findings)
 
-    def rows(self, pick: Callable[[Records], Flags] | None = None) -> Iterator[Rows]:
+    def rows(self, pick: Callable[[RecordBatch], Flags] | None = None) -> Iterator[RecordRows]:
         """Yield batches of records in order, optionally filtered by the mask that `pick` returns."""
         for chunk in range(self._keyspace.chunk_count):
-            yield from self._chunk(chunk, pick)
+            yield from self._read_chunk(chunk, pick)
 
-    def last_rows(self) -> Iterator[tuple[Rows, bytes]]:
+    def iter_chunks_reversed(self) -> Iterator[tuple[RecordRows, bytes]]:
         """Yield the records of each chunk with the separator key of its first leaf, starting with the last chunk."""
         for chunk in range(self._keyspace.chunk_count - 1, -1, -1):
-            parts = list(self._chunk(chunk, None))
+            parts = list(self._read_chunk(chunk, None))
             first = self._keyspace.first_leaf(chunk)
             if parts:
                 yield (
-                    joined(parts),
-                    place_of(int(self._leaves.lower.main[first]), int(self._leaves.lower.marked_sub[first])),
+                    concatenate_rows(parts),
+                    revision_key(int(self._leaves.lower.main[first]), int(self._leaves.lower.marked_sub[first])),
                 )
 
-    def _chunk(self, chunk: int, pick: Callable[[Records], Flags] | None) -> Iterator[Rows]:
+    def _read_chunk(self, chunk: int, pick: Callable[[RecordBatch], Flags] | None) -> Iterator[RecordRows]:
         self._stop()
         for records in self._keyspace.records(chunk, self._findings):
-            need_whole(self._source, self._findings)
+            raise_if_damaged(self._source, self._findings)
             selected = pick(records) if pick is not None else np.ones(len(records), dtype=np.bool_)
             if selected.any():
                 keys = self._keyspace.key_hashes(records, self._keyspace.user_keys(records), self._hasher) >> _TAG
-                yield Rows(
+                yield RecordRows(
                     self.image, records.value, records.elements.end, records.keys.main, records.keys.marked_sub, keys
                 ).take(selected)
 
@@ -177,18 +179,18 @@ class NewRecords:
     """
 
     def __init__(self, directory: Path, *, with_digest: bool = False) -> None:
-        self._open = ExitStack()
-        self._image, *columns = (self._file(directory) for _ in range(1 + len(_KINDS)))
-        self._columns = dict(zip(_KINDS, columns, strict=True))
+        self._exit_stack = ExitStack()
+        self._image, *columns = (self._open_file(directory) for _ in range(1 + len(_COLUMN_DTYPES)))
+        self._columns = dict(zip(_COLUMN_DTYPES, columns, strict=True))
         self._sha256 = hashlib.sha256() if with_digest else None
         self._image_bytes = 0
         self._count = 0
         self.hasher = KeyHasher(os.urandom(16))
         """The hasher used for the keys in `rows`."""
-        self.rows = Rows.none()
+        self.rows = RecordRows.empty()
 
-    def _file(self, directory: Path) -> int:
-        return self._open.enter_context(tempfile.TemporaryFile(dir=directory, buffering=0)).fileno()
+    def _open_file(self, directory: Path) -> int:
+        return self._exit_stack.enter_context(tempfile.TemporaryFile(dir=directory, buffering=0)).fileno()
 
     def __enter__(self) -> Self:
         return self
@@ -196,26 +198,26 @@ class NewRecords:
     def __exit__(
         self, exc_type: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
-        self.forget()
+        self.close()
 
     def __len__(self) -> int:
         """Return the number of records added so far."""
         return self._count
 
-    def add(self, changes: Changes) -> None:
+    def add(self, changes: ChangeBatch) -> None:
         """Append the changes after all previously added records."""
-        for start in range(0, len(changes), _ROWS_AT_ONCE):
-            self._add(changes.part(start, start + _ROWS_AT_ONCE))
+        for start in range(0, len(changes), _BATCH_ROWS):
+            self._add(changes.part(start, start + _BATCH_ROWS))
 
-    def _add(self, changes: Changes) -> None:
+    def _add(self, changes: ChangeBatch) -> None:
         if self._sha256 is not None:
             self._sha256.update(b"".join(changes.pieces))
         first = int(changes.start[0])
         last = int(changes.end[-1])
         _write(self._image, memoryview(changes.payload)[first:last])
         image = Image(memoryview(changes.payload), data_size=len(changes.payload))
-        heads = image.pieces(changes.start, HEAD_BYTES)
-        keys = located(heads, changes.start, changes.start, changes.end)
+        heads = image.gather(changes.start, HEAD_BYTES)
+        keys = locate_keys(heads, changes.start, changes.start, changes.end)
         offset_delta = self._image_bytes - first
         columns = {
             "value": changes.start + offset_delta,
@@ -232,17 +234,17 @@ class NewRecords:
     def seal(self) -> None:
         """Map the staged files and expose them as `rows`."""
         if self._count:
-            image = Image(memoryview(_mapped(self._image, self._image_bytes)), data_size=self._image_bytes)
-            self.rows = Rows(image, *(self._column(name) for name in _KINDS))
+            image = Image(memoryview(_map_file(self._image, self._image_bytes)), data_size=self._image_bytes)
+            self.rows = RecordRows(image, *(self._column(name) for name in _COLUMN_DTYPES))
 
     def _column(self, name: str) -> NDArray[Any]:
-        dtype = np.dtype(_KINDS[name])
-        return np.frombuffer(_mapped(self._columns[name], self._count * dtype.itemsize), dtype=dtype)
+        dtype = np.dtype(_COLUMN_DTYPES[name])
+        return np.frombuffer(_map_file(self._columns[name], self._count * dtype.itemsize), dtype=dtype)
 
-    def forget(self) -> None:
+    def close(self) -> None:
         """Release the rows and close their files."""
-        self.rows = Rows.none()
-        self._open.close()  # Each mapping is released when its last array is freed.
+        self.rows = RecordRows.empty()
+        self._exit_stack.close()  # Each mapping is released when its last array is freed.
 
     @property
     def digest(self) -> bytes | None:
@@ -253,7 +255,7 @@ class NewRecords:
         return None if self._sha256 is None else self._sha256.digest()
 
 
-def _mapped(descriptor: int, size: int) -> mmap.mmap:
+def _map_file(descriptor: int, size: int) -> mmap.mmap:
     return mmap.mmap(descriptor, size, prot=mmap.PROT_READ)
 
 
@@ -262,7 +264,7 @@ def _write(descriptor: int, remaining: memoryview) -> None:
         remaining = remaining[os.write(descriptor, remaining) :]
 
 
-def leases_in_use(old: OldRecords, new: Rows, *, known: Collection[int]) -> set[int]:
+def leases_in_use(old: OldRecords, new: RecordRows, *, known: Collection[int]) -> set[int]:
     """Return the IDs of the leases that may be attached to live keys after the new records are appended.
 
     The lease is the last field of mvccpb.KeyValue (field 6), so only the tail of each record is scanned. A value can
@@ -271,11 +273,13 @@ def leases_in_use(old: OldRecords, new: Rows, *, known: Collection[int]) -> set[
     Revoking a lease deletes its keys, so a lease without keys was revoked or never used. A lease whose keys were
     rewritten without it may still be included, and expires normally.
     """
-    parts: list[Rows] = []
+    parts: list[RecordRows] = []
     if old.bucket(b"lease"):  # If there are no leases, no existing live key has one.
-        parts += old.rows(lambda batch: (_last_numbers(old.image, batch.elements.end) != 0) | batch.keys.is_tombstone)
-    parts += [new.take(slice(start, start + _LOOKED_AT_AT_ONCE)) for start in range(0, len(new), _LOOKED_AT_AT_ONCE)]
-    leased = np.unique(np.concatenate([new.key[:0], *(part.key[_leases(part) != _NONE] for part in parts)]))
+        parts += old.rows(
+            lambda batch: (_trailing_lease_ids(old.image, batch.elements.end) != 0) | batch.keys.is_tombstone
+        )
+    parts += [new.take(slice(start, start + _LEASE_SCAN_ROWS)) for start in range(0, len(new), _LEASE_SCAN_ROWS)]
+    leased = np.unique(np.concatenate([new.key[:0], *(part.key[_leases(part) != _NO_LEASE] for part in parts)]))
     if not len(leased):
         return set()
     # Keep only the records of keys that had a lease in some version.
@@ -286,29 +290,29 @@ def leases_in_use(old: OldRecords, new: Rows, *, known: Collection[int]) -> set[
     order = np.argsort(keys, kind="stable")  # A stable sort keeps each key's records in revision order.
     is_last = np.append(keys[order][1:] != keys[order][:-1], True)[: len(order)]
     live_rows = order[is_last]
-    live_rows = live_rows[leases[live_rows] != _NONE]
+    live_rows = live_rows[leases[live_rows] != _NO_LEASE]
     lease_ids: set[int] = set()
     for row, number in zip(live_rows.tolist(), leases[live_rows].tolist(), strict=True):
-        if (lease := signed(number)) in lease_ids:
+        if (lease := to_int64(number)) in lease_ids:
             continue
         part = int(np.searchsorted(starts, row, side="right")) - 1
-        if lease in known or message_of(parts[part].record(row - int(starts[part]))).integers.get(6) == number:
+        if lease in known or parse_protobuf(parts[part].record(row - int(starts[part]))).integers.get(6) == number:
             lease_ids.add(lease)
     return lease_ids
 
 
-def _leases(rows: Rows) -> Words:
+def _leases(rows: RecordRows) -> Words:
     """Return the apparent lease ID of each record, or 0 if it has none."""
-    return np.where(rows.is_deletion, _NONE, _last_numbers(rows.image, rows.end))
+    return np.where(rows.is_deletion, _NO_LEASE, _trailing_lease_ids(rows.image, rows.end))
 
 
-def _last_numbers(image: Image, end: Ints) -> Words:
+def _trailing_lease_ids(image: Image, end: Ints) -> Words:
     """Return the trailing varint of each record if a lease tag precedes it, or 0 otherwise."""
-    width = _MOST_BYTES + 1
-    tails = image.pieces(np.maximum(end - width, 0), width)
+    width = _MAX_VARINT_BYTES + 1
+    tails = image.gather(np.maximum(end - width, 0), width)
     numbers = np.zeros(len(end), dtype=np.uint64)
     in_varint = tails[:, width - 1] < 0x80
-    for size in range(1, _MOST_BYTES + 1):
+    for size in range(1, _MAX_VARINT_BYTES + 1):
         byte = tails[:, width - 1 - size]
         ends = np.flatnonzero(in_varint & (byte == _LEASE_TAG))
         if len(ends):
@@ -322,7 +326,7 @@ def _last_numbers(image: Image, end: Ints) -> Words:
 
 
 @dataclass(frozen=True, slots=True)
-class LeftOut:
+class CompactionPlan:
     """The records to keep when a database is extended and compacted up to `compact_revision`.
 
     The existing leaves are rewritten starting at the key `cut`. `old` holds their remaining records, and is valid while
@@ -331,11 +335,11 @@ class LeftOut:
 
     compact_revision: int
     cut: bytes
-    old: Rows
+    old: RecordRows
     new: Ints
 
 
-def left_out(old: OldRecords, new: Rows, *, up_to: int, finished: int) -> LeftOut | None:
+def plan_compaction(old: OldRecords, new: RecordRows, *, up_to: int, finished: int) -> CompactionPlan | None:
     """Plan which records to omit for a compaction at `up_to`, or return None if none can be omitted.
 
     `finished` is the database's last completed compact revision. Each key has at most one record up to that revision.
@@ -346,42 +350,42 @@ def left_out(old: OldRecords, new: Rows, *, up_to: int, finished: int) -> LeftOu
     del changed
     if not len(repeated_keys) or old.is_inline:
         return None
-    tail = _last_rows(old, repeated_keys, finished)
+    tail = _select_tail(old, repeated_keys, finished)
     if tail is None:
         return None
     last, cut = tail
-    dropped = _dropped(last, new.take(slice(compacted)), finished)
+    dropped = _droppable_mask(last, new.take(slice(compacted)), finished)
     retained_new = np.concatenate([np.flatnonzero(~dropped[len(last) :]), np.arange(compacted, len(new))])
-    return LeftOut(up_to, cut, last.take(~dropped[: len(last)]), retained_new)
+    return CompactionPlan(up_to, cut, last.take(~dropped[: len(last)]), retained_new)
 
 
-def _last_rows(old: OldRecords, target_keys: Words, finished: int) -> tuple[Rows, bytes] | None:
+def _select_tail(old: OldRecords, target_keys: Words, finished: int) -> tuple[RecordRows, bytes] | None:
     """Return the trailing records to rewrite, and the separator key at which they start.
 
     The result includes all records after revision `finished`, plus earlier chunks while they contain enough of
     `target_keys`. Return None if there are no records, or if the records after `finished` exceed the size limit.
     """
-    parts: list[Rows] = []
+    parts: list[RecordRows] = []
     size = 0
     first_separator = b""
     missing = target_keys
-    for rows, separator in old.last_rows():
+    for rows, separator in old.iter_chunks_reversed():
         size += int(rows.size.sum())
         is_uncompacted = int(rows.main[-1]) > finished
-        if size > _MOST_OLD_BYTES:
+        if size > _MAX_REWRITE_BYTES:
             if is_uncompacted:
                 return None
             break
         still_missing = missing[~np.isin(missing, rows.key)]
         parts.insert(0, rows)
         first_separator = separator
-        if int(rows.main[0]) <= finished and len(missing) - len(still_missing) <= _WORTH_GOING_ON * len(missing):
+        if int(rows.main[0]) <= finished and len(missing) - len(still_missing) <= _MIN_MATCH_FRACTION * len(missing):
             break
         missing = still_missing
-    return (joined(parts), first_separator) if parts else None
+    return (concatenate_rows(parts), first_separator) if parts else None
 
 
-def _dropped(last: Rows, new: Rows, finished: int) -> Flags:
+def _droppable_mask(last: RecordRows, new: RecordRows, finished: int) -> Flags:
     """Return a mask of the records that can be omitted, covering the old records followed by the new records."""
     keys = np.concatenate([last.key, new.key])
     order = np.argsort(keys, kind="stable")  # A stable sort keeps each key's records in revision order.
@@ -390,7 +394,7 @@ def _dropped(last: Rows, new: Rows, finished: int) -> Flags:
     sizes = np.diff(np.append(starts, len(keys)))
     has_full_history = np.zeros(len(starts), dtype=np.bool_)
     groups = np.flatnonzero(sizes > 1)
-    has_full_history[groups] = _begin(order[starts[groups]], last, new, finished)
+    has_full_history[groups] = _are_oldest_records(order[starts[groups]], last, new, finished)
     is_droppable = np.repeat(has_full_history, sizes)
     is_droppable[starts + sizes - 1] = False  # Keep the latest record of each key.
     dropped = np.zeros(len(keys), dtype=np.bool_)
@@ -398,7 +402,7 @@ def _dropped(last: Rows, new: Rows, finished: int) -> Flags:
     return dropped
 
 
-def _begin(rows: Ints, last: Rows, new: Rows, finished: int) -> Flags:
+def _are_oldest_records(rows: Ints, last: RecordRows, new: RecordRows, finished: int) -> Flags:
     """Return a mask of the selected records whose key cannot have an earlier record in the database."""
     is_old = rows < len(last)
     is_oldest = np.zeros(len(rows), dtype=np.bool_)
@@ -410,9 +414,9 @@ def _begin(rows: Ints, last: Rows, new: Rows, finished: int) -> Flags:
     return is_oldest
 
 
-def _are_first_versions(rows: Rows) -> Flags:
+def _are_first_versions(rows: RecordRows) -> Flags:
     """Return a mask of the records that created their key."""
     if not len(rows):
         return np.zeros(0, dtype=np.bool_)
-    keys = located(rows.image.pieces(rows.value, HEAD_BYTES), rows.value, rows.value, rows.end)
+    keys = locate_keys(rows.image.gather(rows.value, HEAD_BYTES), rows.value, rows.value, rows.end)
     return are_first_versions(rows.image, keys, rows.end) & ~rows.is_deletion

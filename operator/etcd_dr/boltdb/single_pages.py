@@ -18,7 +18,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
 from etcd_dr.boltdb.findings import Findings
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 
 ReadAt = Callable[[int, int], bytes | memoryview]
 HEAD_BYTES = 1 << 17  # Covers both meta pages at page sizes up to 64 KiB, the largest that kernels use.
@@ -33,7 +33,7 @@ BUCKET_FLAG = 0x01
 PAGE_HEADER = struct.Struct("<QHHI")  # id, flags, number of elements, overflow pages
 _BRANCH_ELEMENT = struct.Struct("<IIQ")
 LEAF_ELEMENT = struct.Struct("<IIII")  # flags, key offset, key size, value size
-IN_BUCKET = struct.Struct("<QQ")  # root page, sequence
+BUCKET_HEADER = struct.Struct("<QQ")  # root page, sequence
 MAGIC = 0xED0CDAED
 VERSION = 2
 NO_FREELIST = 0xFFFF_FFFF_FFFF_FFFF
@@ -59,30 +59,30 @@ class Meta:
         return self.freelist != NO_FREELIST
 
 
-class _Unfit(Exception):
+class _InvalidMetaPage(Exception):
     """Raised for an invalid meta page. The arguments are the finding's code and detail."""
 
 
 def read_meta(view: memoryview, *, data_size: int, findings: Findings) -> Meta | None:
     """Return the newest valid meta page. If neither is valid, report an error and return None."""
     if data_size < 2 * _PAGE_SIZES[0]:
-        findings.lost(
-            "file.too_short", "file", f"the file is too small for two meta pages ({count(data_size, 'byte')})"
+        findings.unreadable(
+            "file.too_short", "file", f"the file is too small for two meta pages ({format_count(data_size, 'byte')})"
         )
         return None
     try:
-        page_size = _page_size(view[:data_size])
-    except _Unfit as error:
+        page_size = _detect_page_size(view[:data_size])
+    except _InvalidMetaPage as error:
         code, detail = error.args
-        findings.lost(code, "page 0 and page 1", f"no valid meta page (page 0: {detail})")
+        findings.unreadable(code, "page 0 and page 1", f"no valid meta page (page 0: {detail})")
         return None
     valid: list[Meta] = []
     for number in (0, 1):
         location = f"page {number}"
         offset = number * page_size
         try:
-            valid.append(_meta_at(view, offset, page_size=page_size))
-        except _Unfit as error:
+            valid.append(_parse_meta(view, offset, page_size=page_size))
+        except _InvalidMetaPage as error:
             findings.warning(error.args[0], location, f"{error.args[1]} (the other meta page is valid)")
             continue
         # bbolt accepts valid metadata even if the page header is damaged.
@@ -99,42 +99,44 @@ def read_meta(view: memoryview, *, data_size: int, findings: Findings) -> Meta |
     return max(valid, key=lambda meta: meta.txid)
 
 
-def _page_size(view: memoryview) -> int:
+def _detect_page_size(view: memoryview) -> int:
     """Return the page size from the first valid meta page. If there is none, raise the error for page 0."""
     errors = []
     for offset in (0, *_PAGE_SIZES):
         try:
-            page_size = _meta_at(view, offset).page_size
+            page_size = _parse_meta(view, offset).page_size
             if offset in (0, page_size):
                 return page_size
-        except _Unfit as error:
+        except _InvalidMetaPage as error:
             errors.append(error)
     raise errors[0]
 
 
-def _meta_at(view: memoryview, offset: int, *, page_size: int | None = None) -> Meta:
+def _parse_meta(view: memoryview, offset: int, *, page_size: int | None = None) -> Meta:
     """Parse the meta page at `offset`. Raises _InvalidMetaPage if it is invalid or does not match `page_size`."""
     raw = bytes(view[offset + PAGE_HEADER.size : offset + _META_END])
     if len(raw) < _META.size:
-        raise _Unfit("file.truncated", "the meta page is truncated")
+        raise _InvalidMetaPage("file.truncated", "the meta page is truncated")
     magic, version, stored_page_size, _, root, _, freelist, high_water, txid, checksum = _META.unpack(raw)
     if magic != MAGIC:
-        raise _Unfit("meta.magic", f"invalid magic number {magic:#010x}, expected {MAGIC:#010x}")
+        raise _InvalidMetaPage("meta.magic", f"invalid magic number {magic:#010x}, expected {MAGIC:#010x}")
     if version != VERSION:
-        raise _Unfit("meta.version", f"unsupported bbolt format version {version}, expected {VERSION}")
+        raise _InvalidMetaPage("meta.version", f"unsupported bbolt format version {version}, expected {VERSION}")
     if checksum != fnv1a(raw[:56]):
-        raise _Unfit("meta.checksum", f"checksum mismatch: stored {checksum:#018x}, computed {fnv1a(raw[:56]):#018x}")
+        raise _InvalidMetaPage(
+            "meta.checksum", f"checksum mismatch: stored {checksum:#018x}, computed {fnv1a(raw[:56]):#018x}"
+        )
     if stored_page_size not in _PAGE_SIZES:
-        raise _Unfit("meta.page_size", f"invalid page size {stored_page_size}")
+        raise _InvalidMetaPage("meta.page_size", f"invalid page size {stored_page_size}")
     # bbolt never writes out-of-range page references (meta.go, Write).
     if not 2 <= root < high_water:
-        raise _Unfit("meta.root", f"root page {root} is out of bounds (the database has {high_water} pages)")
+        raise _InvalidMetaPage("meta.root", f"root page {root} is out of bounds (the database has {high_water} pages)")
     if freelist != NO_FREELIST and not 2 <= freelist < high_water:
-        raise _Unfit(
+        raise _InvalidMetaPage(
             "meta.freelist", f"freelist page {freelist} is out of bounds (the database has {high_water} pages)"
         )
     if page_size not in (None, stored_page_size):
-        raise _Unfit(
+        raise _InvalidMetaPage(
             "meta.page_size",
             f"page size {stored_page_size} does not match page size {page_size} in the other meta page",
         )
@@ -161,25 +163,25 @@ class Element:
     child: int
 
 
-class Page:
+class TreePage:
     """A branch or leaf page, including its overflow pages."""
 
     def __init__(self, raw: bytes | memoryview, *, number: int | None = None) -> None:
         self._raw = raw
         self._number = number
         if len(raw) < PAGE_HEADER.size:
-            raise PeekFailed(f"{self._where} is truncated")
+            raise PeekFailed(f"{self._label} is truncated")
         _, flags, self.count, _ = PAGE_HEADER.unpack_from(raw)
         self.is_branch: bool = flags == BRANCH_FLAG
         if flags not in (BRANCH_FLAG, LEAF_FLAG):
-            raise PeekFailed(f"{self._where} is neither a branch page nor a leaf page (flags {flags:#06x})")
+            raise PeekFailed(f"{self._label} is neither a branch page nor a leaf page (flags {flags:#06x})")
         if self.count == 0 and self.is_branch:
-            raise PeekFailed(f"{self._where} is a branch page with no children")
+            raise PeekFailed(f"{self._label} is a branch page with no children")
         if PAGE_HEADER.size + 16 * self.count > len(raw):
-            raise PeekFailed(f"{self._where} is too small for its element count ({self.count})")
+            raise PeekFailed(f"{self._label} is too small for its element count ({self.count})")
 
     @property
-    def _where(self) -> str:
+    def _label(self) -> str:
         return "a bucket's inline page" if self._number is None else f"page {self._number}"
 
     def element(self, number: int) -> Element:
@@ -193,7 +195,7 @@ class Page:
             child = 0
         start = offset + position
         if start + key_size + value_size > len(self._raw):
-            raise PeekFailed(f"element {number} of {self._where} extends beyond the page")
+            raise PeekFailed(f"element {number} of {self._label} extends beyond the page")
         key = bytes(self._raw[start : start + key_size])
         value = bytes(self._raw[start + key_size : start + key_size + value_size])
         return Element(key, value, bool(flags & BUCKET_FLAG), child)
@@ -221,7 +223,7 @@ class Page:
             value_start = offset + position + key_size
             end = value_start + value_size
             if end > size:
-                raise PeekFailed(f"an element of {self._where} extends beyond the page")
+                raise PeekFailed(f"an element of {self._label} extends beyond the page")
             records.append((bytes(raw[value_start - key_size : value_start]), raw[value_start:end]))
         return records
 
@@ -238,7 +240,7 @@ class PageReader:
         """The transaction ID of the meta page in use."""
         return self._meta.txid
 
-    def page(self, number: int) -> Page:
+    def page(self, number: int) -> TreePage:
         size = self._meta.page_size
         if not 2 <= number < self._meta.high_water:
             raise PeekFailed(f"page {number} is out of bounds (the file has {self._meta.high_water} pages)")
@@ -254,4 +256,4 @@ class PageReader:
             raw = self._read_at(number * size, (1 + overflow) * size)
             if len(raw) < (1 + overflow) * size:
                 raise PeekFailed(f"the file is truncated: the overflow data of page {number} is incomplete")
-        return Page(raw, number=number)
+        return TreePage(raw, number=number)

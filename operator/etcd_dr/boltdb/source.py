@@ -31,8 +31,8 @@ from etcd_dr.hints import ShellCommand, hint
 TRAILER_BYTES = 32  # Duplicated from domain/snapshots/stream.py, which is slow to import.
 TRAILER_MODULUS = 512
 """etcdutl assumes a trailer if the file size is 32 modulo 512 (snapshot/v3_snapshot.go, hasChecksum)."""
-_PIECE_BYTES = 16 << 20
-_LOOK_EVERY_SECONDS = 0.1
+_HASH_BLOCK_BYTES = 16 << 20
+_POLL_INTERVAL_SECONDS = 0.1
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,22 +66,22 @@ class OpenedSource:
         try:
             pieces = list(map(os.pread, repeat(self.fd), sizes, offsets))
         except OSError as error:
-            raise not_read_whole(self.name) from error
+            raise short_read_error(self.name) from error
         if sum(map(len, pieces)) < sum(sizes):
-            raise not_read_whole(self.name)
+            raise short_read_error(self.name)
         return pieces
 
-    def release(self, begin: int, end: int) -> None:
+    def release(self, start: int, end: int) -> None:
         """Drop a mapped range from this process's resident memory. The range remains readable.
 
         `start` must be a multiple of the system page size.
         """
         if self.fd is not None and isinstance(mapping := self.view.obj, mmap.mmap):
             with suppress(OSError):  # Locked memory cannot be released.
-                mapping.madvise(mmap.MADV_DONTNEED, max(begin, 0), end - max(begin, 0))
+                mapping.madvise(mmap.MADV_DONTNEED, max(start, 0), end - max(start, 0))
 
 
-def not_read_whole(name: str) -> FileUnreadable:
+def short_read_error(name: str) -> FileUnreadable:
     return FileUnreadable(
         "short read: the file was truncated while open, or a disk read failed",
         subject=name,
@@ -90,7 +90,7 @@ def not_read_whole(name: str) -> FileUnreadable:
 
 
 @contextmanager
-def opened(source: Path | bytes | bytearray | memoryview) -> Iterator[OpenedSource]:
+def open_source(source: Path | bytes | bytearray | memoryview) -> Iterator[OpenedSource]:
     """Memory-map a file, or wrap an in-memory buffer. Raises FileUnreadable."""
     if not isinstance(source, Path):
         yield OpenedSource("(bytes in memory)", memoryview(source).cast("B"), None)
@@ -101,7 +101,7 @@ def opened(source: Path | bytes | bytearray | memoryview) -> Iterator[OpenedSour
         try:
             mapping = mmap.mmap(fd, size, prot=mmap.PROT_READ) if size else None
         except (OSError, ValueError) as error:
-            raise _unreadable(source, error) from error
+            raise _unreadable_error(source, error) from error
         view = memoryview(mapping or b"")
         try:
             yield OpenedSource(str(source), view, fd)
@@ -120,7 +120,7 @@ def _open_regular(path: Path) -> int:
         # Without O_NONBLOCK, opening a named pipe would block until a writer appears.
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
     except (OSError, ValueError) as error:
-        raise _unreadable(path, error) from error
+        raise _unreadable_error(path, error) from error
     if not stat.S_ISREG(os.fstat(fd).st_mode):
         os.close(fd)
         raise FileUnreadable(
@@ -134,7 +134,7 @@ def _open_regular(path: Path) -> int:
     return fd
 
 
-def _unreadable(path: Path, error: OSError | ValueError) -> FileUnreadable:
+def _unreadable_error(path: Path, error: OSError | ValueError) -> FileUnreadable:
     reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
     return FileUnreadable(
         f"cannot read the file: {reason.lower()}",
@@ -143,72 +143,72 @@ def _unreadable(path: Path, error: OSError | ValueError) -> FileUnreadable:
     )
 
 
-def _stored_trailer(source: OpenedSource) -> Trailer:
+def _read_trailer(source: OpenedSource) -> Trailer:
     if not source.has_trailer or source.size <= TRAILER_BYTES:
         return Trailer(present=False)
     return Trailer(present=True, digest=bytes(source.view[source.data_size :]).hex())
 
 
-def _checked_trailer(source: OpenedSource, *, stop: Callable[[], object]) -> Trailer:
+def _verify_trailer(source: OpenedSource, *, stop: Callable[[], object]) -> Trailer:
     """Compare the trailer with the SHA-256 digest of the preceding bytes.
 
     The blocks are large, so that this thread rarely competes for the GIL.
     """
-    stored = _stored_trailer(source)
+    stored = _read_trailer(source)
     if not stored.present:
         return stored
     digest = hashlib.sha256()
-    for offset in range(0, source.data_size, _PIECE_BYTES):
+    for offset in range(0, source.data_size, _HASH_BLOCK_BYTES):
         stop()
-        digest.update(source.view[offset : min(offset + _PIECE_BYTES, source.data_size)])
-        source.release(offset, offset + _PIECE_BYTES)
+        digest.update(source.view[offset : min(offset + _HASH_BLOCK_BYTES, source.data_size)])
+        source.release(offset, offset + _HASH_BLOCK_BYTES)
     return Trailer(present=True, digest=stored.digest, matches=digest.hexdigest() == stored.digest)
 
 
 class TrailerCheck:
     """Verifies the trailer in a background thread. The thread is canceled if the `with` block raises an exception."""
 
-    def __init__(self, source: OpenedSource, *, wanted: bool) -> None:
+    def __init__(self, source: OpenedSource, *, enabled: bool) -> None:
         self._source = source
-        self._wanted = wanted
+        self._enabled = enabled
         self._thread: threading.Thread | None = None
-        self._is_given_up = False
-        self._outcome: Trailer | None = None
+        self._is_canceled = False
+        self._result: Trailer | None = None
         self._failure: Exception | None = None
 
     def __enter__(self) -> TrailerCheck:
-        if self._wanted:
+        if self._enabled:
             self._thread = threading.Thread(target=self._run, name="trailer")
             self._thread.start()
         return self
 
     def __exit__(self, exc_type: object, *_: object) -> None:
         if exc_type is not None and self._thread is not None:
-            self._is_given_up = True
+            self._is_canceled = True
             self._thread.join()
 
-    def outcome(self, stop: Callable[[], object] | None = None) -> Trailer:
+    def result(self, stop: Callable[[], object] | None = None) -> Trailer:
         """Wait for the verification and return its result. Exceptions from the thread or from `stop` propagate."""
         if self._thread is None:
-            return _stored_trailer(self._source)
+            return _read_trailer(self._source)
         try:
             while self._thread.is_alive():
                 if stop is not None:
                     stop()
-                self._thread.join(_LOOK_EVERY_SECONDS)
+                self._thread.join(_POLL_INTERVAL_SECONDS)
         except BaseException as error:
             self.__exit__(type(error))
             raise
         if self._failure is not None:
             raise self._failure
-        return self._outcome or _stored_trailer(self._source)
+        return self._result or _read_trailer(self._source)
 
     def _run(self) -> None:
         try:
-            self._outcome = _checked_trailer(self._source, stop=self._look)
+            self._result = _verify_trailer(self._source, stop=self._raise_if_canceled)
         except Exception as error:  # noqa: BLE001 - re-raised in the calling thread
             self._failure = error
 
-    def _look(self) -> None:
-        if self._is_given_up:
+    def _raise_if_canceled(self) -> None:
+        if self._is_canceled:
             raise Cancelled("checksum verification was canceled")

@@ -30,7 +30,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from etcd_dr.boltdb.arrays import Flags, Image, Ints, Words
-from etcd_dr.boltdb.findings import Findings, shown
+from etcd_dr.boltdb.findings import Findings, format_bytes
 from etcd_dr.boltdb.keys import ByteKeys, RevisionKeys
 from etcd_dr.boltdb.single_pages import BRANCH_FLAG, LEAF_FLAG
 from etcd_dr.boltdb.window import Window
@@ -62,8 +62,8 @@ class PageSpans:
     span: Ints
     """The size of each page in bytes, including its overflow pages."""
 
-    def part(self, begin: int, end: int) -> PageSpans:
-        return self.take(slice(begin, end))
+    def part(self, start: int, end: int) -> PageSpans:
+        return self.take(slice(start, end))
 
     def take(self, index: Ints | slice) -> PageSpans:
         return PageSpans(self.page[index], self.offset[index], self.count[index], self.span[index])
@@ -81,7 +81,7 @@ class PageSpans:
 class Elements:
     """The decoded elements of a batch of pages. Each key is at offset `start`, and is followed by its value."""
 
-    owner: Ints
+    page_index: Ints
     """The index of each element's page within the batch."""
     start: Ints
     key_size: Ints
@@ -90,11 +90,11 @@ class Elements:
     extra: Words
     """The element flags for a leaf, or the child page ID for a branch."""
 
-    def kept(self, mask: Flags) -> Elements:
-        return Elements(self.owner[mask], self.start[mask], self.key_size[mask], self.end[mask], self.extra[mask])
+    def select(self, mask: Flags) -> Elements:
+        return Elements(self.page_index[mask], self.start[mask], self.key_size[mask], self.end[mask], self.extra[mask])
 
     def __len__(self) -> int:
-        return len(self.owner)
+        return len(self.page_index)
 
 
 def read_elements(image: Image, pages: PageSpans, *, leaf: bool, where: str, findings: Findings) -> Elements:
@@ -105,7 +105,7 @@ def read_elements(image: Image, pages: PageSpans, *, leaf: bool, where: str, fin
     element_offset = np.repeat(pages.offset + HEADER_BYTES - ELEMENT_BYTES * first, pages.count)
     element_offset += np.arange(total, dtype=np.int64) * ELEMENT_BYTES
     if (pages.offset % ELEMENT_BYTES).any():  # The page of an inline bucket can start at any offset.
-        raw = image.pieces(element_offset, ELEMENT_BYTES)
+        raw = image.gather(element_offset, ELEMENT_BYTES)
     else:
         raw = image.gather_aligned(element_offset, ELEMENT_BYTES)
 
@@ -120,10 +120,12 @@ def read_elements(image: Image, pages: PageSpans, *, leaf: bool, where: str, fin
         extra = table["child"]
     extra = np.broadcast_to(extra, total).astype(np.uint64, copy=False)
     elements = Elements(owner, start, key_size, end, extra)
-    return _without_damage(pages, elements, first, where=where, findings=findings)
+    return _drop_damaged_pages(pages, elements, first, where=where, findings=findings)
 
 
-def _without_damage(pages: PageSpans, elements: Elements, first: Ints, *, where: str, findings: Findings) -> Elements:
+def _drop_damaged_pages(
+    pages: PageSpans, elements: Elements, first: Ints, *, where: str, findings: Findings
+) -> Elements:
     if len(elements) == 0:
         return elements
     nonempty = pages.count > 0
@@ -137,13 +139,13 @@ def _without_damage(pages: PageSpans, elements: Elements, first: Ints, *, where:
     if not misplaced.any() and not beyond.any() and elements.key_size.min() > 0:
         return elements
 
-    suspects = np.union1d(elements.owner[misplaced | (elements.key_size == 0)], elements.owner[lasts[beyond]])
+    suspects = np.union1d(elements.page_index[misplaced | (elements.key_size == 0)], elements.page_index[lasts[beyond]])
     lost = [
         suspect
         for suspect in suspects.tolist()
         if not _is_readable(pages, suspect, elements, int(first[suspect]), where=where, findings=findings)
     ]
-    return elements.kept(~np.isin(elements.owner, np.array(lost, dtype=np.int64))) if lost else elements
+    return elements.select(~np.isin(elements.page_index, np.array(lost, dtype=np.int64))) if lost else elements
 
 
 def _is_readable(
@@ -158,7 +160,7 @@ def _is_readable(
     end = elements.end[first : first + count]
     outside = np.flatnonzero((start < table_end) | (end > page_end))
     if len(outside):
-        findings.lost(
+        findings.unreadable(
             "element.bounds",
             f"{where}, element {outside[0]}",
             f"damaged page: element data is out of bounds ({len(outside)} of {count} elements)",
@@ -166,11 +168,11 @@ def _is_readable(
         return False
     by_offset = np.argsort(start, kind="stable")
     if (end[by_offset][:-1] > start[by_offset][1:]).any():
-        findings.lost("element.overlap", where, "elements overlap")
+        findings.unreadable("element.overlap", where, "elements overlap")
         return False
     gap = int(start[0]) - table_end
     if gap and gap % ELEMENT_BYTES == 0 and (start[1:] == end[:-1]).all():
-        findings.lost(
+        findings.unreadable(
             "page.count",
             where,
             f"the element count is {count}, but the element table has {count + gap // ELEMENT_BYTES} slots",
@@ -201,7 +203,7 @@ class Pages:
     """Manages the memory mapping. If None, all pages are read in place and stay mapped."""
 
     @classmethod
-    def of(
+    def create(
         cls, image: Image, *, page_size: int, high_water: int, findings: Findings, window: Window | None = None
     ) -> Pages:
         """Create the initial state, in which only the two meta pages are claimed."""
@@ -210,7 +212,7 @@ class Pages:
         claimed[:2] = True
         return cls(image, page_size, high_water, limit, claimed, findings, window)
 
-    def noting(self, findings: Findings) -> Pages:
+    def with_findings(self, findings: Findings) -> Pages:
         """Return a copy that reports to `findings` but shares the `claimed` array."""
         return replace(self, findings=findings)
 
@@ -222,7 +224,7 @@ class Pages:
     def headers(self, page: Ints) -> NDArray[np.void]:
         """Read page headers without validating them. All page IDs must be below `limit`."""
         image, offset = self._load(page * self.page_size, np.full_like(page, HEADER_BYTES))
-        return image.pieces(offset, HEADER_BYTES).reshape(-1).view(PAGE_HEADERS)
+        return image.gather(offset, HEADER_BYTES).reshape(-1).view(PAGE_HEADERS)
 
     def _load(self, offset: Ints, size: Ints) -> tuple[Image, Ints]:
         copy = None if self.window is None else self.window.move_to(offset, size)
@@ -255,9 +257,9 @@ class Leaves(Generic[K]):
         """A sample of page IDs, spread evenly across the bucket."""
         return self.page[:: max(1, len(self) // _SAMPLED_LEAVES)]
 
-    def part(self, begin: int, end: int) -> Leaves[K]:
-        selection = slice(begin, end)
-        spans = None if self.spans is None else self.spans.part(begin, end)
+    def part(self, start: int, end: int) -> Leaves[K]:
+        selection = slice(start, end)
+        spans = None if self.spans is None else self.spans.part(start, end)
         return Leaves(self.page[selection], self.lower.take(selection), self.fence.take(selection), spans)
 
     def count_up_to(self: Leaves[RevisionKeys], main: int) -> int:
@@ -276,7 +278,7 @@ class _Level(Generic[K]):
     lower: K
     fence: K
 
-    def kept(self, mask: Flags | slice) -> _Level[K]:
+    def select(self, mask: Flags | slice) -> _Level[K]:
         page = self.page[mask]
         branch = self.branch[mask]
         count = self.count[mask]
@@ -287,7 +289,7 @@ class _Level(Generic[K]):
         return PageSpans(self.page, self.page * page_size, self.count, (1 + self.overflow) * page_size)
 
 
-class LeavesBelow:
+class LazyLeaves:
     """The leaves of the `key` bucket, claimed but not yet read.
 
     To bound memory use for large files, only the lowest level of branches is stored. The branches are read again when a
@@ -298,25 +300,25 @@ class LeavesBelow:
         self._pages = pages
         self._level = level
         self._where = where
-        self._left_out: dict[int, Ints] = {}
+        self._skipped_children: dict[int, Ints] = {}
         """The indexes of the children that could not be claimed, by branch index."""
-        self._all: Leaves[RevisionKeys] | None = None
+        self._cached_leaves: Leaves[RevisionKeys] | None = None
         counts = np.zeros(len(level.page), dtype=np.int64)
         samples = []
         parts: list[tuple[Ints, RevisionKeys, RevisionKeys]] = []
         step = max(1, int(level.count.sum()) // _SAMPLED_LEAVES)
         for start in range(0, len(counts), _BRANCH_BATCH_SIZE):
             end = min(start + _BRANCH_BATCH_SIZE, len(counts))
-            child, lower, fence, parent = _below(
+            child, lower, fence, parent = _expand_branches(
                 pages, self._branches(start, end), order=type(level.lower), where=where
             )
-            _report_outside(pages, child, where=where)
+            _report_out_of_bounds(pages, child, where=where)
             valid = (child >= 2) & (child < pages.limit)
             page = child[valid].astype(np.int64)
             free = claim(pages, page, np.zeros_like(page), where=where)
             valid[valid.copy()] = free
             for branch in set(parent[~valid].tolist()):
-                self._left_out[start + branch] = np.flatnonzero(~valid[parent == branch])
+                self._skipped_children[start + branch] = np.flatnonzero(~valid[parent == branch])
             counts[start:end] = np.bincount(parent[valid], minlength=end - start)
             samples.append(page[free][::step].copy())
             if level.count.sum() <= _MAX_CACHED_LEAVES:
@@ -326,97 +328,97 @@ class LeavesBelow:
             numbers, lowers, fences = zip(*parts, strict=True)
             lower = level.lower.concatenate(lowers)
             fence = lower if all(map(is_, lowers, fences)) else lower.concatenate(fences)
-            self._all = Leaves(np.concatenate(numbers), lower, fence, None)
-        self._first = np.concatenate([[0], np.cumsum(counts)])
+            self._cached_leaves = Leaves(np.concatenate(numbers), lower, fence, None)
+        self._first_leaf = np.concatenate([[0], np.cumsum(counts)])
         """The index of each branch's first leaf, followed by the total number of leaves."""
         self.sample: Ints = np.concatenate(samples)
 
     def __len__(self) -> int:
-        return int(self._first[-1])
+        return int(self._first_leaf[-1])
 
-    def part(self, begin: int, end: int) -> Leaves[RevisionKeys]:
+    def part(self, start: int, end: int) -> Leaves[RevisionKeys]:
         """Return a nonempty range of leaves. Damage to their branches is not reported again."""
-        if self._all is not None:
-            return self._all.part(begin, end)
-        first = int(np.searchsorted(self._first, begin, side="right")) - 1
-        last = int(np.searchsorted(self._first, min(end, len(self))))
+        if self._cached_leaves is not None:
+            return self._cached_leaves.part(start, end)
+        first = int(np.searchsorted(self._first_leaf, start, side="right")) - 1
+        last = int(np.searchsorted(self._first_leaf, min(end, len(self))))
         level = self._branches(first, last)
-        pages = self._pages.noting(Findings())
-        parent, child, lower = _children(pages, level, order=type(level.lower), where=self._where)
-        fence = _fences(level, parent, lower, _are_first(parent))
+        pages = self._pages.with_findings(Findings())
+        parent, child, lower = _read_children(pages, level, order=type(level.lower), where=self._where)
+        fence = _fences(level, parent, lower, _first_child_mask(parent))
         valid = np.ones(len(child), dtype=np.bool_)
-        if self._left_out:
-            for branch in self._left_out.keys() & range(first, last):
-                valid[np.searchsorted(parent, branch - first) + self._left_out[branch]] = False
-        index = np.flatnonzero(valid)[begin - self._first[first] : end - self._first[first]]
+        if self._skipped_children:
+            for branch in self._skipped_children.keys() & range(first, last):
+                valid[np.searchsorted(parent, branch - first) + self._skipped_children[branch]] = False
+        index = np.flatnonzero(valid)[start - self._first_leaf[first] : end - self._first_leaf[first]]
         return Leaves(child[index].astype(np.int64), lower.take(index), fence.take(index), None)
 
     def count_up_to(self, main: int) -> int:
         """Count the leaves whose separator has a main revision of at most `main`."""
         branches = int(np.searchsorted(self._level.lower.main, np.uint64(main), side="right"))
-        start, end = self._first[[max(branches - 1, 0), branches]].tolist()
+        start, end = self._first_leaf[[max(branches - 1, 0), branches]].tolist()
         return int(start + (self.part(start, end).count_up_to(main) if start < end else 0))
 
     def _branches(self, start: int, end: int) -> _Level[RevisionKeys]:
         """Return a range of branches, plus the following branch, which only supplies the upper bound."""
-        level = self._level.kept(slice(start, end + 1))
+        level = self._level.select(slice(start, end + 1))
         return replace(level, branch=np.arange(len(level.page)) < end - start)
 
 
 def walk(pages: Pages, root: int, *, order: type[K], where: str) -> Leaves[K]:
     """Validate and claim all pages under `root`, and return the leaves. `where` identifies the bucket in findings."""
-    return _to_the_leaves(pages, _root(pages, root, order=order, where=where), MAX_DEPTH, where=where)
+    return _descend_to_leaves(pages, _visit_root(pages, root, order=order, where=where), MAX_DEPTH, where=where)
 
 
 def walk_above_leaves(
     pages: Pages, root: int, *, order: type[RevisionKeys], where: str
-) -> Leaves[RevisionKeys] | LeavesBelow:
+) -> Leaves[RevisionKeys] | LazyLeaves:
     """Validate the branches under `root`, and claim the leaves without reading them.
 
     Falls back to a full traversal if the root is a leaf, or if a level mixes leaves and branches.
     """
-    level = _root(pages, root, order=order, where=where)
+    level = _visit_root(pages, root, order=order, where=where)
     levels_left = MAX_DEPTH
     while levels_left and len(level.page) and level.branch.all():
         if _is_above_leaves(pages, level):
-            return LeavesBelow(pages, level, where=where)
+            return LazyLeaves(pages, level, where=where)
         level = _next_level(pages, level, where=where)
         levels_left -= 1
-    return _to_the_leaves(pages, level, levels_left, where=where)
+    return _descend_to_leaves(pages, level, levels_left, where=where)
 
 
-def _root(pages: Pages, root: int, *, order: type[K], where: str) -> _Level[K]:
+def _visit_root(pages: Pages, root: int, *, order: type[K], where: str) -> _Level[K]:
     ids = np.array([root], dtype=np.uint64)
-    return _enter(pages, ids, lower=order.lowest(), fence=order.lowest(), where=where, is_root=True)[0]
+    return _visit_pages(pages, ids, lower=order.lowest(), fence=order.lowest(), where=where, is_root=True)[0]
 
 
 def _next_level(pages: Pages, level: _Level[K], *, where: str) -> _Level[K]:
-    child, lower, fence, parent = _below(pages, level, order=type(level.lower), where=where)
-    entered, valid = _enter(pages, child, lower=lower, fence=fence, where=where, is_root=False)
+    child, lower, fence, parent = _expand_branches(pages, level, order=type(level.lower), where=where)
+    entered, valid = _visit_pages(pages, child, lower=lower, fence=fence, where=where, is_root=False)
     if level.branch.all():
         return entered
     # Leaves on this level keep their position among the children of the branches.
     leaf_indexes = np.flatnonzero(~level.branch)
     key_order = np.argsort(np.concatenate([leaf_indexes, parent[valid]]), kind="stable")
-    return _joined(level.kept(~level.branch), entered, key_order)
+    return _merge_levels(level.select(~level.branch), entered, key_order)
 
 
-def _to_the_leaves(pages: Pages, level: _Level[K], levels_left: int, *, where: str) -> Leaves[K]:
+def _descend_to_leaves(pages: Pages, level: _Level[K], levels_left: int, *, where: str) -> Leaves[K]:
     while levels_left and level.branch.any():
         level = _next_level(pages, level, where=where)
         levels_left -= 1
     if level.branch.any():
-        pages.findings.lost("tree.depth", where, f"the tree is more than {MAX_DEPTH} levels deep")
-        level = level.kept(~level.branch)
+        pages.findings.unreadable("tree.depth", where, f"the tree is more than {MAX_DEPTH} levels deep")
+        level = level.select(~level.branch)
     return Leaves(level.page, level.lower, level.fence, level.spans(pages.page_size))
 
 
-def leaf_spans(pages: Pages, page: Ints, *, where: str) -> tuple[PageSpans, Ints]:
+def read_leaf_spans(pages: Pages, page: Ints, *, where: str) -> tuple[PageSpans, Ints]:
     """Read the headers of claimed leaves, and return the valid leaves and their indexes in `page`.
 
     Raises UnevenTree if one of the pages is a valid branch.
     """
-    header, is_valid = _headers(pages, page, where=where, is_root=False)
+    header, is_valid = _check_headers(pages, page, where=where, is_root=False)
     if (header["flags"][is_valid] == BRANCH_FLAG).any():
         raise UnevenTree
     valid = np.flatnonzero(is_valid)
@@ -431,31 +433,31 @@ def _is_above_leaves(pages: Pages, level: _Level[K]) -> bool:
 
     Both the first and the last branch are probed, because a child may be damaged.
     """
-    ends = level.kept(slice(None, None, max(1, len(level.page) - 1)))
-    parent, child, _ = _children(pages.noting(Findings()), ends, order=type(level.lower), where="")
-    inside = child[_are_first(parent) & (child >= 2) & (child < pages.limit)].astype(np.int64)
+    ends = level.select(slice(None, None, max(1, len(level.page) - 1)))
+    parent, child, _ = _read_children(pages.with_findings(Findings()), ends, order=type(level.lower), where="")
+    inside = child[_first_child_mask(parent) & (child >= 2) & (child < pages.limit)].astype(np.int64)
     flags = pages.headers(inside)["flags"]
     return bool(len(flags) == 0 or (flags == LEAF_FLAG).any())
 
 
-def _are_first(parent: Ints) -> Flags:
+def _first_child_mask(parent: Ints) -> Flags:
     is_first = np.ones(len(parent), dtype=np.bool_)
     is_first[1:] = parent[1:] != parent[:-1]
     return is_first
 
 
-def _below(pages: Pages, level: _Level[K], *, order: type[K], where: str) -> tuple[Words, K, K, Ints]:
+def _expand_branches(pages: Pages, level: _Level[K], *, order: type[K], where: str) -> tuple[Words, K, K, Ints]:
     """Check the separators of a level, and return the page ID, separator, fence and parent index of each child."""
-    parent, child, lower = _children(pages, level, order=order, where=where)
-    is_first = _are_first(parent)
+    parent, child, lower = _read_children(pages, level, order=order, where=where)
+    is_first = _first_child_mask(parent)
     _check_separators(pages, level, parent, lower, is_first, where=where)
     return child, lower, _fences(level, parent, lower, is_first), parent
 
 
-def _children(pages: Pages, level: _Level[K], *, order: type[K], where: str) -> tuple[Ints, Words, K]:
+def _read_children(pages: Pages, level: _Level[K], *, order: type[K], where: str) -> tuple[Ints, Words, K]:
     """Return the parent index, page ID and separator of each child of a level's branches."""
     branches = np.flatnonzero(level.branch)
-    spans = level.kept(level.branch).spans(pages.page_size)
+    spans = level.select(level.branch).spans(pages.page_size)
     parents: list[Ints] = []
     children: list[Words] = []
     separators: list[K] = []
@@ -465,7 +467,7 @@ def _children(pages: Pages, level: _Level[K], *, order: type[K], where: str) -> 
         elements = read_elements(image, part, leaf=False, where=where, findings=pages.findings)
         separator = order.read(image, elements.start, elements.key_size)
         _check_separator_form(image, elements, part, separator, where=where, findings=pages.findings)
-        parents.append(branches[elements.owner + start])
+        parents.append(branches[elements.page_index + start])
         children.append(elements.extra)
         separators.append(separator)
     return np.concatenate(parents), np.concatenate(children), order.concatenate(separators)
@@ -484,12 +486,14 @@ def _check_separator_form(
     image: Image, elements: Elements, part: PageSpans, separator: K, *, where: str, findings: Findings
 ) -> None:
     for index in findings.sample(np.flatnonzero(separator.malformed())):
-        page = part.page[elements.owner[index]]
+        page = part.page[elements.page_index[index]]
         start = int(elements.start[index])
         size = int(elements.key_size[index])
         key = image.view[start : start + size]
         findings.error(
-            "key.malformed", f"{where}, page {page}", f"damaged branch page: key {shown(key)} is not a valid revision"
+            "key.malformed",
+            f"{where}, page {page}",
+            f"damaged branch page: key {format_bytes(key)} is not a valid revision",
         )
 
 
@@ -510,12 +514,12 @@ def _check_separators(pages: Pages, level: _Level[K], parent: Ints, lower: K, is
         )
 
 
-def _enter(pages: Pages, ids: Words, *, lower: K, fence: K, where: str, is_root: bool) -> tuple[_Level[K], Ints]:
+def _visit_pages(pages: Pages, ids: Words, *, lower: K, fence: K, where: str, is_root: bool) -> tuple[_Level[K], Ints]:
     """Validate and claim pages. Return the valid pages and their indexes in `ids`."""
     valid = np.flatnonzero((ids >= 2) & (ids < pages.limit))
-    _report_outside(pages, ids, where=where)
+    _report_out_of_bounds(pages, ids, where=where)
     page = ids[valid].astype(np.int64)
-    header, is_valid = _headers(pages, page, where=where, is_root=is_root)
+    header, is_valid = _check_headers(pages, page, where=where, is_root=is_root)
     valid = valid[is_valid]
     page = page[is_valid]
     header = header[is_valid]
@@ -528,7 +532,7 @@ def _enter(pages: Pages, ids: Words, *, lower: K, fence: K, where: str, is_root:
     return _Level(page[free], branch, count, overflow[free], lower.take(index), fence.take(index)), index
 
 
-def _headers(pages: Pages, page: Ints, *, where: str, is_root: bool) -> tuple[NDArray[np.void], Flags]:
+def _check_headers(pages: Pages, page: Ints, *, where: str, is_root: bool) -> tuple[NDArray[np.void], Flags]:
     """Return the page headers and a mask of the valid ones. Invalid headers are reported."""
     header = pages.headers(page)
     count = header["count"].astype(np.int64)
@@ -544,13 +548,13 @@ def _headers(pages: Pages, page: Ints, *, where: str, is_root: bool) -> tuple[ND
     return header, is_valid
 
 
-def _report_outside(pages: Pages, ids: Words, *, where: str) -> None:
+def _report_out_of_bounds(pages: Pages, ids: Words, *, where: str) -> None:
     for index in pages.findings.sample(np.flatnonzero((ids < 2) | (ids >= pages.limit))):
         page = int(ids[index])
         if 2 <= page < pages.high_water:
-            pages.findings.lost("page.missing", f"{where}, page {page}", "the page is beyond the end of the file")
+            pages.findings.unreadable("page.missing", f"{where}, page {page}", "the page is beyond the end of the file")
         else:
-            pages.findings.lost(
+            pages.findings.unreadable(
                 "page.out_of_bounds",
                 f"{where}, page {page}",
                 f"the page ID is outside the valid range of 2 to {pages.high_water - 1}",
@@ -563,17 +567,23 @@ def _report_header(pages: Pages, page: int, header: np.void, *, where: str) -> N
     count = int(header["count"])
     overflow = int(header["overflow"])
     if int(header["id"]) != page:
-        pages.findings.lost("page.self_id", location, f"the page header has the wrong page ID ({int(header['id'])})")
+        pages.findings.unreadable(
+            "page.self_id", location, f"the page header has the wrong page ID ({int(header['id'])})"
+        )
     elif flags not in (BRANCH_FLAG, LEAF_FLAG):
-        pages.findings.lost("page.type", location, f"invalid page flags {flags:#06x}, expected a branch or leaf page")
+        pages.findings.unreadable(
+            "page.type", location, f"invalid page flags {flags:#06x}, expected a branch or leaf page"
+        )
     elif page + overflow >= pages.limit:
-        pages.findings.lost(
+        pages.findings.unreadable(
             "page.overflow", location, f"invalid overflow count {overflow} (the last page is {pages.limit - 1})"
         )
     elif count == 0:
-        pages.findings.lost("page.empty", location, "the page has no elements")
+        pages.findings.unreadable("page.empty", location, "the page has no elements")
     else:
-        pages.findings.lost("page.count", location, f"the element count ({count}) exceeds the capacity of the page")
+        pages.findings.unreadable(
+            "page.count", location, f"the element count ({count}) exceeds the capacity of the page"
+        )
 
 
 def claim(pages: Pages, page: Ints, overflow: Ints, *, where: str) -> Flags:
@@ -581,7 +591,7 @@ def claim(pages: Pages, page: Ints, overflow: Ints, *, where: str) -> Flags:
     page_ids = page
     total = len(page) + int(overflow.sum())
     if total > pages.limit:
-        return _claimed_singly(pages, page, overflow, where=where)
+        return _claim_individually(pages, page, overflow, where=where)
     if total > len(page):
         head = np.cumsum(1 + overflow) - (1 + overflow)
         page_ids = np.repeat(page - head, 1 + overflow) + np.arange(total, dtype=np.int64)
@@ -592,21 +602,21 @@ def claim(pages: Pages, page: Ints, overflow: Ints, *, where: str) -> Flags:
         if np.count_nonzero(claimed_range) - before == total:
             return np.ones(len(page), dtype=np.bool_)
         pages.claimed[page_ids] = False
-    return _claimed_singly(pages, page, overflow, where=where)
+    return _claim_individually(pages, page, overflow, where=where)
 
 
-def _claimed_singly(pages: Pages, page: Ints, overflow: Ints, *, where: str) -> Flags:
+def _claim_individually(pages: Pages, page: Ints, overflow: Ints, *, where: str) -> Flags:
     free = np.ones(len(page), dtype=np.bool_)
     for index, (start, overflow_count) in enumerate(zip(page.tolist(), overflow.tolist(), strict=True)):
         if pages.claimed[start : start + overflow_count + 1].any():
             free[index] = False
-            pages.findings.lost("page.shared", f"{where}, page {start}", "the page is referenced more than once")
+            pages.findings.unreadable("page.shared", f"{where}, page {start}", "the page is referenced more than once")
         else:
             pages.claimed[start : start + overflow_count + 1] = True
     return free
 
 
-def _joined(first: _Level[K], second: _Level[K], index: Ints) -> _Level[K]:
+def _merge_levels(first: _Level[K], second: _Level[K], index: Ints) -> _Level[K]:
     page = np.concatenate([first.page, second.page])[index]
     branch = np.concatenate([first.branch, second.branch])[index]
     count = np.concatenate([first.count, second.count])[index]

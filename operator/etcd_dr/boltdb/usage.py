@@ -16,38 +16,40 @@ from contextlib import suppress
 import numpy as np
 
 from etcd_dr.boltdb.arrays import Flags, Ints, Words
-from etcd_dr.boltdb.keyspace import Keyspace, Records
+from etcd_dr.boltdb.keyspace import Keyspace, RecordBatch
 from etcd_dr.boltdb.keyvalue import UserKeys
 from etcd_dr.boltdb.tree import PageSpans, UnevenTree
-from etcd_dr.domain.usage import Figures, longest_among, worth_counting
+from etcd_dr.domain.usage import UsageCounts, longest_matching_prefix, select_prefixes_to_count
 
 _SAMPLED_LEAVES = 2048
 _SAMPLED_KEYS = 4096
-_MOST_BYTES = 192
+_MAX_PREFIX_BYTES = 192
 """Long enough for a cluster prefix, an API group, a resource and a namespace."""
 _PREFIX_BITS = 16
 _GOLDEN_RATIO = 0.6180339887498949
 
 
-class PrefixCount:
+class PrefixCounter:
     """Counts usage by key prefix. Call `encode` for all records, then pass the results to `summarize`."""
 
     def __init__(self, keyspace: Keyspace) -> None:
-        self._prefixes = sorted(worth_counting(_sampled_folders(keyspace)))
+        self._prefixes = sorted(select_prefixes_to_count(_sample_folders(keyspace)))
         index_by_prefix = {prefix: index for index, prefix in enumerate(self._prefixes)}
         self._lengths = np.array([len(prefix) for prefix in self._prefixes])
         self._parents = np.array(
-            [index_by_prefix[longest_among(index_by_prefix, prefix[:-1])] for prefix in self._prefixes]
+            [index_by_prefix[longest_matching_prefix(index_by_prefix, prefix[:-1])] for prefix in self._prefixes]
         )
         # The keys under "a/" sort between "a/" and "a0", because "0" follows "/" in ASCII. The first prefix is empty.
         bounds = sorted({b"", *self._prefixes, *(prefix[:-1] + b"0" for prefix in self._prefixes[1:])})
         self._bounds = np.array(bounds, dtype=np.bytes_)
-        self._from_bound = np.array([index_by_prefix[longest_among(index_by_prefix, bound)] for bound in bounds])
+        self._prefix_by_bound = np.array(
+            [index_by_prefix[longest_matching_prefix(index_by_prefix, bound)] for bound in bounds]
+        )
 
-    def words(self, records: Records, keys: UserKeys) -> Words:
+    def encode(self, records: RecordBatch, keys: UserKeys) -> Words:
         """Pack each record's size and prefix index into a 64-bit word."""
-        heads = records.image.pieces(keys.start, self._bounds.itemsize).view(self._bounds.dtype).reshape(-1)
-        prefix_index = self._from_bound[np.searchsorted(self._bounds, heads, side="right") - 1]
+        heads = records.image.gather(keys.start, self._bounds.itemsize).view(self._bounds.dtype).reshape(-1)
+        prefix_index = self._prefix_by_bound[np.searchsorted(self._bounds, heads, side="right") - 1]
         # A short key can match a longer prefix by accident, through the bytes that follow the key.
         while (is_short := self._lengths[prefix_index] > keys.size).any():
             prefix_index[is_short] = self._parents[prefix_index[is_short]]
@@ -55,7 +57,7 @@ class PrefixCount:
         words: Words = (sizes << _PREFIX_BITS | prefix_index).astype(np.uint64)
         return words
 
-    def figures(self, chunks: Iterable[tuple[Words, Flags]]) -> dict[bytes, Figures]:
+    def summarize(self, chunks: Iterable[tuple[Words, Flags]]) -> dict[bytes, UsageCounts]:
         """Return the totals of each prefix that has records.
 
         Each chunk pairs the output of `encode` with a mask of the records that are old revisions.
@@ -70,24 +72,24 @@ class PrefixCount:
         return {prefix: (keys, size, old, old_size) for prefix, (keys, size, old, old_size) in rows if keys or old}
 
 
-def _sampled_folders(keyspace: Keyspace) -> Counter[bytes]:
+def _sample_folders(keyspace: Keyspace) -> Counter[bytes]:
     """Estimate the bytes per folder (a key up to its last slash) from a sample of records."""
     folders: Counter[bytes] = Counter()
     with suppress(UnevenTree):  # The main check hits the same exception and restarts.
-        spans, leaf_weights = _sampled_leaves(keyspace)
-        for first, records in keyspace.records_of(spans):
+        spans, leaf_weights = _sample_leaves(keyspace)
+        for first, records in keyspace.read_spans(spans):
             keys = keyspace.user_keys(records)
-            owner = records.elements.owner
+            owner = records.elements.page_index
             sizes = (records.elements.end - records.elements.start) * leaf_weights[first + owner]
-            rows, weights = _drawn(sizes // records.spans.span[owner], _SAMPLED_KEYS)
-            ends = keys.start[rows] + np.minimum(keys.size[rows], _MOST_BYTES)
+            rows, weights = _weighted_sample(sizes // records.spans.span[owner], _SAMPLED_KEYS)
+            ends = keys.start[rows] + np.minimum(keys.size[rows], _MAX_PREFIX_BYTES)
             for start, end, weight in zip(keys.start[rows].tolist(), ends.tolist(), weights.tolist(), strict=True):
                 key = bytes(records.image.view[start:end])
                 folders[key[: key.rfind(b"/", 1) + 1]] += weight
     return folders
 
 
-def _sampled_leaves(keyspace: Keyspace) -> tuple[PageSpans, Ints]:
+def _sample_leaves(keyspace: Keyspace) -> tuple[PageSpans, Ints]:
     """Return a sample of leaves and the number of bytes that each represents.
 
     Leaves are first sampled within each chunk, and the combined result is sampled again.
@@ -96,16 +98,16 @@ def _sampled_leaves(keyspace: Keyspace) -> tuple[PageSpans, Ints]:
     parts = [PageSpans(empty, empty, empty, empty)]
     weights = [empty]
     for chunk in range(keyspace.chunk_count):
-        spans = keyspace.sizes(chunk)
-        sampled, sample_weights = _drawn(spans.span, max(8, 16 * _SAMPLED_LEAVES // keyspace.chunk_count))
+        spans = keyspace.leaf_sizes(chunk)
+        sampled, sample_weights = _weighted_sample(spans.span, max(8, 16 * _SAMPLED_LEAVES // keyspace.chunk_count))
         parts.append(spans.take(sampled))
         weights.append(sample_weights)
-    sampled, sample_weights = _drawn(np.concatenate(weights), _SAMPLED_LEAVES)
-    spans, valid = keyspace.looked_at(PageSpans.concatenate(parts).take(sampled))
+    sampled, sample_weights = _weighted_sample(np.concatenate(weights), _SAMPLED_LEAVES)
+    spans, valid = keyspace.validate_spans(PageSpans.concatenate(parts).take(sampled))
     return spans, sample_weights[valid]
 
 
-def _drawn(weights: Ints, max_count: int) -> tuple[Ints, Ints]:
+def _weighted_sample(weights: Ints, max_count: int) -> tuple[Ints, Ints]:
     """Return a weighted sample of at most `max_count` indexes, and the weight that each represents."""
     if len(weights) <= max_count:
         return np.arange(len(weights)), weights

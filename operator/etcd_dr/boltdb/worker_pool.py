@@ -31,12 +31,12 @@ from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple, cast
 
 import etcd_dr
-from etcd_dr.boltdb.source import OpenedSource, not_read_whole
+from etcd_dr.boltdb.source import OpenedSource, short_read_error
 from etcd_dr.linux import memfd_create
 
-WORTHWHILE_BYTES = 48 << 20
+LARGE_FILE_BYTES = 48 << 20
 """The smallest file for which forking a worker saves time."""
-_WORTHWHILE_BYTES_SPAWNED = 512 << 20
+_MIN_SPAWN_BYTES = 512 << 20
 """The smallest file for which spawning a worker saves time. A new interpreter needs 0.2 CPU seconds to start."""
 DISK_SPILL_THRESHOLD_BYTES = 128 << 20
 """Smaller databases have so few records that their spill files are kept in memory."""
@@ -56,32 +56,34 @@ def may_fork() -> bool:
     return False
 
 
-def environment() -> dict[str, str]:
+def worker_environment() -> dict[str, str]:
     """Return the environment for a spawned worker."""
     package_root = str(Path(etcd_dr.__file__).resolve().parents[1])
     search_path = os.pathsep.join(filter(None, (package_root, os.environ.get("PYTHONPATH"))))
     return {**os.environ, "PYTHONPATH": search_path, **_ONE_THREAD}
 
 
-class Spill(NamedTuple):
+class SpillFiles(NamedTuple):
     """The spill file descriptors (one per process, parent first), and an optional size limit for each file."""
 
     files: Sequence[int]
-    most_bytes: int | None
+    max_bytes: int | None
 
 
 @contextmanager
-def spill_for(source: OpenedSource, *, directory: Path | None, processes: int = 1) -> Iterator[Spill]:
+def open_spill_files(source: OpenedSource, *, directory: Path | None, processes: int = 1) -> Iterator[SpillFiles]:
     """Open temporary files for per-record data. If `directory` is None, use the system's temporary directory."""
     with ExitStack() as stack:
         spill = None
         if source.size >= DISK_SPILL_THRESHOLD_BYTES:
             with suppress(OSError):
-                spill = Spill([_unnamed_file(directory, stack) for _ in range(processes)], None)
-        yield spill or Spill([_memory_file(stack) for _ in range(processes)], MAX_MEMORY_SPILL_BYTES // processes)
+                spill = SpillFiles([_open_unnamed_file(directory, stack) for _ in range(processes)], None)
+        yield spill or SpillFiles(
+            [_open_memory_file(stack) for _ in range(processes)], MAX_MEMORY_SPILL_BYTES // processes
+        )
 
 
-def _unnamed_file(directory: Path | None, stack: ExitStack) -> int:
+def _open_unnamed_file(directory: Path | None, stack: ExitStack) -> int:
     parent = directory or os.environ.get("TMPDIR") or "/tmp"  # noqa: S108 - the file has no name
     try:
         file = os.open(parent, os.O_TMPFILE | os.O_RDWR, 0o600)
@@ -91,7 +93,7 @@ def _unnamed_file(directory: Path | None, stack: ExitStack) -> int:
     return file
 
 
-def _memory_file(stack: ExitStack) -> int:
+def _open_memory_file(stack: ExitStack) -> int:
     file = memfd_create("etcd-dr")
     stack.callback(os.close, file)
     return file
@@ -101,29 +103,29 @@ class WorkerProcess:
     """A child process that exchanges line-based requests and responses over pipes."""
 
     def __init__(
-        self, pid: int, requests: BinaryIO, answers: BinaryIO, program: subprocess.Popen[bytes] | None = None
+        self, pid: int, requests: BinaryIO, responses: BinaryIO, program: subprocess.Popen[bytes] | None = None
     ) -> None:
         self.pid = pid
         self.requests = requests
-        self.answers = answers
+        self.responses = responses
         self.returncode: int | None = None
         """The exit status after the process has been reaped. It is negative if a signal killed the process."""
         self._program = program
 
     @classmethod
-    def spawned(cls, number: int, files: Sequence[int]) -> WorkerProcess:
+    def spawn(cls, number: int, files: Sequence[int]) -> WorkerProcess:
         """Start a worker in a new interpreter."""
         program = subprocess.Popen(
             [sys.executable, "-P", "-m", "etcd_dr.boltdb.parallel", str(number), *map(str, files)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             pass_fds=files,
-            env=environment(),
+            env=worker_environment(),
         )
         return cls(program.pid, cast("BinaryIO", program.stdin), cast("BinaryIO", program.stdout), program)
 
     @classmethod
-    def forked(cls, serve: Callable[[BinaryIO, BinaryIO], None]) -> WorkerProcess:
+    def fork(cls, serve: Callable[[BinaryIO, BinaryIO], None]) -> WorkerProcess:
         """Fork a worker that runs `serve` and then exits."""
         request_read_fd, request_write_fd = os.pipe()
         response_read_fd, response_write_fd = os.pipe()
@@ -155,7 +157,7 @@ class WorkerProcess:
                 self.returncode = self._program.wait()
             else:
                 self.returncode = os.waitstatus_to_exitcode(os.waitpid(self.pid, 0)[1])
-        self.answers.close()
+        self.responses.close()
 
 
 class TaskQueue:
@@ -184,17 +186,17 @@ class WorkerPool:
     def __init__(self, stack: ExitStack) -> None:
         self._stack = stack
         self._source_name = ""
-        self._to_fork = 0
+        self._pending_forks = 0
         self.workers: list[WorkerProcess] = []
         self.stopped: list[WorkerProcess] = []
         self.queue = TaskQueue(-1)
         self.marks_file = -1
-        self.spill = Spill((), 0)
+        self.spill = SpillFiles((), 0)
 
     @property
     def has_workers(self) -> bool:
         """Whether any worker is running or is waiting to be forked."""
-        return bool(self.workers) or self._to_fork > 0
+        return bool(self.workers) or self._pending_forks > 0
 
     def prepare(
         self, source: OpenedSource, *, processes: int | None, has_threads: bool = False, scratch: Path | None = None
@@ -208,30 +210,30 @@ class WorkerPool:
         should_fork = may_fork() and not has_threads
         count = max(0, min(processes or 1, 16) - 1)
         if processes is None and len(os.sched_getaffinity(0)) > 1:
-            count = int(source.size >= (WORTHWHILE_BYTES if should_fork else _WORTHWHILE_BYTES_SPAWNED))
+            count = int(source.size >= (LARGE_FILE_BYTES if should_fork else _MIN_SPAWN_BYTES))
         # An embedded interpreter has no executable to spawn.
         if source.fd is None or not sys.executable:
             count = 0
-        self.spill = self._stack.enter_context(spill_for(source, directory=scratch, processes=1 + count))
+        self.spill = self._stack.enter_context(open_spill_files(source, directory=scratch, processes=1 + count))
         if count == 0 or source.fd is None:
             return
         self._source_name = source.name
-        queue = _memory_file(self._stack)
-        self.marks_file = _memory_file(self._stack)
+        queue = _open_memory_file(self._stack)
+        self.marks_file = _open_memory_file(self._stack)
         self.queue = TaskQueue(queue)
         files = [queue, self.marks_file, *self.spill.files]
         if should_fork:
-            self._to_fork = count
+            self._pending_forks = count
         else:
-            self.workers += [WorkerProcess.spawned(number, [source.fd, *files]) for number in range(1, count + 1)]
+            self.workers += [WorkerProcess.spawn(number, [source.fd, *files]) for number in range(1, count + 1)]
 
     def fork(self, serve: Callable[[int, BinaryIO, BinaryIO], None]) -> None:
         """Fork the planned workers. Each calls `serve` with its number and its request and response pipes."""
-        count = self._to_fork
-        self._to_fork = 0
+        count = self._pending_forks
+        self._pending_forks = 0
         for number in range(1, count + 1):
             if may_fork():
-                self.workers.append(WorkerProcess.forked(partial(serve, number)))
+                self.workers.append(WorkerProcess.fork(partial(serve, number)))
 
     def send(self, message: dict[str, Any]) -> None:
         """Send a message to every worker."""
@@ -241,14 +243,14 @@ class WorkerPool:
                 worker.requests.write(line)
                 worker.requests.flush()
 
-    def answers(self) -> list[Any]:
+    def collect_responses(self) -> list[Any]:
         """Wait for one response from each worker, and remove workers that have died.
 
         Raises FileUnreadable if a worker was killed by SIGBUS.
         """
         responses = []
         for worker in list(self.workers):
-            line = worker.answers.readline()
+            line = worker.responses.readline()
             if line.endswith(b"\n"):
                 responses.append(json.loads(line))
                 continue
@@ -256,7 +258,7 @@ class WorkerPool:
             worker.kill()  # A worker that has already exited keeps its original status.
             worker.close()
             if worker.returncode == -signal.SIGBUS:
-                raise not_read_whole(self._source_name)
+                raise short_read_error(self._source_name)
         return responses
 
     def stop(self) -> None:
@@ -265,7 +267,7 @@ class WorkerPool:
             worker.kill()  # Workers have no state that needs a graceful shutdown.
         self.stopped += self.workers
         self.workers.clear()
-        self._to_fork = 0
+        self._pending_forks = 0
 
     def close(self) -> None:
         """Kill all workers and wait for them to exit."""

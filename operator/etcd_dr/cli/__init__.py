@@ -53,12 +53,12 @@ def _print_help(args: list[str]) -> bool:
         return False
     import click
 
+    from etcd_dr.command_parser import ParseState
     from etcd_dr.commands import ROOT
     from etcd_dr.errors import UsageError
-    from etcd_dr.grammar import Invocation
 
     try:
-        ROOT.parse(args, Invocation(), program_name=program_name())
+        ROOT.parse(args, ParseState(), program_name=program_name())
     except (click.exceptions.Exit, click.UsageError, UsageError, OSError) as outcome:
         return isinstance(outcome, click.exceptions.Exit)
     return False

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from etcd_dr.cli.run import Run
+from etcd_dr.cli.invocation import Invocation
 from etcd_dr.errors import StoreFull
 
 if TYPE_CHECKING:
@@ -23,12 +23,12 @@ if TYPE_CHECKING:
     from etcd_dr.workflows.archive import Archive
 
 
-_SAY_NO_MORE = {"store", "cluster", "output", "quiet"}
+_FAST_PATH_OPTIONS = {"store", "cluster", "output", "quiet"}
 """The global options that still allow a directory store to be read without loading the configuration."""
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class ClusterAccess:
     """A command's access to one cluster's settings and to its backups in an open store."""
 
     archive: Archive
@@ -58,7 +58,7 @@ class Place:
         return self.archive.context
 
     @property
-    def ports(self) -> ConfiguredToolset:
+    def toolset(self) -> ConfiguredToolset:
         """A new set of workflow dependencies for this cluster."""
         from etcd_dr.wiring.toolset import ConfiguredToolset
 
@@ -69,11 +69,11 @@ class Place:
 
         JSON output uses `store.url(key)` instead, because scripts compare those URLs.
         """
-        return shlex.quote(self.target.need_store().pasteable(self.store.url(key)))
+        return shlex.quote(self.target.require_store().url_with_settings(self.store.url(key)))
 
 
 @contextmanager
-def open_place_to_read(invocation: Run) -> Iterator[Place]:
+def open_cluster_for_reading(invocation: Invocation) -> Iterator[ClusterAccess]:
     """Open the cluster's store for a read-only command.
 
     If the store is a directory and no other setting is specified, it is opened directly, because loading the
@@ -90,28 +90,30 @@ def open_place_to_read(invocation: Run) -> Iterator[Place]:
         with closing(DirectoryObjectStore(root, clock=context.clock, tokens=context.tokens)) as store:
             names = find_clusters(store, prefix="")
             if cluster in names or (cluster is None and len(names) == 1):
-                yield Place(
+                yield ClusterAccess(
                     Archive(store, ClusterLayout("", cluster or names[0]), context),
                     invocation.target,
                     has_settings=False,
                 )
                 return
-    with open_place(invocation, context) as access:
+    with open_cluster(invocation, context) as access:
         yield access
 
 
-def _plain_directory(invocation: Run) -> tuple[Path | None, str | None]:
+def _plain_directory(invocation: Invocation) -> tuple[Path | None, str | None]:
     """Return the store directory and the specified cluster name.
 
     The directory is None if the store option is not an unambiguous path, or if another setting could affect the store.
     """
-    from etcd_dr.config import NO_FIELDS
+    from etcd_dr.config import RESERVED_VARIABLES
 
     variables = {name: value for name, value in invocation.environment.items() if name.startswith("ETCD_DR_")}
     location = invocation.options.store or variables.get("ETCD_DR_STORE", "")
     cluster = invocation.options.cluster or variables.get("ETCD_DR_CLUSTER")
     has_no_other_settings = (
-        invocation.options.said().keys() <= _SAY_NO_MORE and variables.keys() <= NO_FIELDS and all(variables.values())
+        invocation.options.specified().keys() <= _FAST_PATH_OPTIONS
+        and variables.keys() <= RESERVED_VARIABLES
+        and all(variables.values())
     )
     if (
         has_no_other_settings
@@ -127,7 +129,9 @@ def _plain_directory(invocation: Run) -> tuple[Path | None, str | None]:
 
 
 @contextmanager
-def open_place(invocation: Run, context: Context | None = None, *, by_members: bool = False) -> Iterator[Place]:
+def open_cluster(
+    invocation: Invocation, context: Context | None = None, *, by_members: bool = False
+) -> Iterator[ClusterAccess]:
     """Open the cluster's store for the duration of the block, and update the index if snapshots were changed.
 
     If the store contains several clusters and the user did not specify one, `by_members` selects the cluster by
@@ -137,15 +141,15 @@ def open_place(invocation: Run, context: Context | None = None, *, by_members: b
     from etcd_dr.workflows.archive import Archive
 
     workflow_context = context or invocation.context()
-    with open_meant_store(invocation.target(asks_members=by_members), workflow_context) as (target, store):
-        cluster = meant_cluster(target, store, workflow_context, by_members=by_members)
-        archive = Archive(store, layout_of(target.need_store(), cluster), workflow_context)
+    with open_selected_store(invocation.target(queries_members=by_members), workflow_context) as (target, store):
+        cluster = resolve_cluster_name(target, store, workflow_context, by_members=by_members)
+        archive = Archive(store, layout_of(target.require_store(), cluster), workflow_context)
         try:
-            yield Place(archive, lambda: target)
+            yield ClusterAccess(archive, lambda: target)
         except StoreFull as error:
-            from etcd_dr.workflows.snapshots.retention import add_how_to_make_room
+            from etcd_dr.workflows.snapshots.retention import add_free_space_hint
 
-            add_how_to_make_room(error, cluster, target.retention.policy)
+            add_free_space_hint(error, cluster, target.retention.policy)
             raise
         if archive.cache.has_changed_snapshots:
             from etcd_dr.workflows.snapshots.index import update_index
@@ -154,7 +158,7 @@ def open_place(invocation: Run, context: Context | None = None, *, by_members: b
 
 
 @contextmanager
-def open_meant_store(target: Target, context: Context) -> Iterator[tuple[Target, ObjectStore]]:
+def open_selected_store(target: Target, context: Context) -> Iterator[tuple[Target, ObjectStore]]:
     """Select a store with `choose_store`, and yield the updated target and the open store."""
     from etcd_dr.wiring import open_store, open_target_store
     from etcd_dr.workflows.clusters import choose_store
@@ -164,7 +168,7 @@ def open_meant_store(target: Target, context: Context) -> Iterator[tuple[Target,
         yield resolved, store
 
 
-def meant_cluster(target: Target, store: ObjectStore, context: Context, *, by_members: bool = False) -> str:
+def resolve_cluster_name(target: Target, store: ObjectStore, context: Context, *, by_members: bool = False) -> str:
     """Return the name of the cluster to use. With `by_members`, etcd may be queried to identify it."""
     from etcd_dr.workflows.clusters import choose_cluster
 

@@ -8,16 +8,16 @@ from typing import Protocol
 
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.nodes.discovery import DiscoveredNode, ListedMember, NodeSetup
-from etcd_dr.domain.nodes.distributions import Server
-from etcd_dr.domain.text import count, plain, without_host
+from etcd_dr.domain.nodes.discovery import DiscoveredNode, MemberListEntry, NodeSetup
+from etcd_dr.domain.nodes.distributions import DistributionServer
+from etcd_dr.domain.text import escape_unprintable, format_count, mask_host
 from etcd_dr.errors import ConfigError, EtcdDrError, NodeError, NodeUnreachable, NothingPossible
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.discovery import ClusterDetector
 from etcd_dr.workflows.nodes.discover import (
     ConfirmNodes,
-    Discovery,
+    NodeDiscoveryResult,
     discover_for_recovery,
     discover_from_this_host,
     inspect_specified_nodes,
@@ -51,7 +51,7 @@ def detect_cluster(invocation: DetectionInvocation, target: Target) -> Target | 
     Returns the updated target, or None if no cluster is found. Raises NodeError if none of the specified nodes can be
     inspected, and ConfigError if the settings are invalid.
     """
-    detector = _detector(invocation, target, invocation.context(with_events=False))
+    detector = _create_detector(invocation, target, invocation.context(with_events=False))
     if target.ssh_nodes:
         discovery = inspect_specified_nodes(detector, _specified_nodes(target))
         _raise_if_unusable(discovery.nodes)
@@ -59,7 +59,7 @@ def detect_cluster(invocation: DetectionInvocation, target: Target) -> Target | 
         discovery = discover_from_this_host(detector, endpoints=_configured_endpoints(target))
     if not discovery.nodes:
         return None
-    return _report(invocation, discovery, detector.target_for(discovery, adds_endpoints=False))
+    return _report_discovery(invocation, discovery, detector.target_for(discovery, adds_endpoints=False))
 
 
 def detect_for_recovery(
@@ -67,15 +67,15 @@ def detect_for_recovery(
     target: Target,
     context: Context,
     *,
-    stored: Sequence[ListedMember],
+    stored: Sequence[MemberListEntry],
     confirm: ConfirmNodes,
-) -> tuple[Target, Discovery]:
+) -> tuple[Target, NodeDiscoveryResult]:
     """Detect all nodes of the cluster, and return the updated target and the discovery result.
 
     `stored` is the newest snapshot's member list. Raises NodeError, ConfigError or NothingPossible. Exceptions from
     `confirm` are propagated.
     """
-    detector = _detector(invocation, target, context)
+    detector = _create_detector(invocation, target, context)
     if target.ssh_nodes:
         discovery = inspect_specified_nodes(detector, _specified_nodes(target))
     else:
@@ -88,7 +88,7 @@ def detect_for_recovery(
             f"cannot connect to etcd at {', '.join(unreachable)}, either directly or through ssh port forwarding",
             next_step="Run the command on a control-plane node, or allow TCP forwarding in the nodes' sshd_config.",
         )
-    return _report(invocation, discovery, detector.target_for(discovery)), discovery
+    return _report_discovery(invocation, discovery, detector.target_for(discovery)), discovery
 
 
 def combine_errors(nodes: Sequence[DiscoveredNode]) -> EtcdDrError:
@@ -96,7 +96,7 @@ def combine_errors(nodes: Sequence[DiscoveredNode]) -> EtcdDrError:
     groups: dict[str, list[tuple[DiscoveredNode, NodeError]]] = {}
     for node in nodes:
         if node.error is not None:
-            groups.setdefault(without_host(node.error.message, node.address), []).append((node, node.error))
+            groups.setdefault(mask_host(node.error.message, node.address), []).append((node, node.error))
     causes = []
     errors = []
     for shared_cause, failures in groups.items():
@@ -108,7 +108,7 @@ def combine_errors(nodes: Sequence[DiscoveredNode]) -> EtcdDrError:
     return type(errors[0])(f"cannot inspect {'; '.join(causes)}", next_step=hint(*hints, _SSH_OPTIONS_HINT))
 
 
-def restore_with_distribution(server: Server) -> NothingPossible:
+def managed_cluster_error(server: DistributionServer) -> NothingPossible:
     """Return the error that explains how to restore k3s, RKE2 or k0s, which have their own restore commands."""
     distribution = server.distribution
     steps: Sequence[str | ShellCommand]
@@ -128,7 +128,7 @@ def restore_with_distribution(server: Server) -> NothingPossible:
     )
 
 
-def _detector(invocation: DetectionInvocation, target: Target, context: Context) -> ClusterDetector:
+def _create_detector(invocation: DetectionInvocation, target: Target, context: Context) -> ClusterDetector:
     detector = ClusterDetector(
         target, context, with_endpoints=invocation.target_at, inspects_this_host=invocation.may_be_on_node
     )
@@ -149,7 +149,7 @@ def _raise_if_unusable(nodes: Sequence[DiscoveredNode]) -> None:
     if any(node.setup is not None for node in nodes):
         return
     if server := next((node.server for node in nodes if node.server is not None), None):
-        raise restore_with_distribution(server)
+        raise managed_cluster_error(server)
     if nodes:
         raise combine_errors(nodes)
     raise ConfigError(
@@ -160,12 +160,12 @@ def _raise_if_unusable(nodes: Sequence[DiscoveredNode]) -> None:
     )
 
 
-def _report(invocation: DetectionInvocation, discovery: Discovery, target: Target) -> Target:
+def _report_discovery(invocation: DetectionInvocation, discovery: NodeDiscoveryResult, target: Target) -> Target:
     """Print the detected nodes. Return the target, including this host's etcd setup if the host is a node."""
     setup = next(node.setup for node in discovery.nodes if node.setup is not None)
     names = ", ".join(f"{node.name} (this host)" if node.is_local else node.name for node in discovery.nodes)
-    line = f"detected etcd as {setup.description} on {count(len(discovery.nodes), 'node')}: {names}"
-    invocation.note(plain(f"{line}{_certificate_text(target.etcd)}"))
+    line = f"detected etcd as {setup.description} on {format_count(len(discovery.nodes), 'node')}: {names}"
+    invocation.note(escape_unprintable(f"{line}{_certificate_text(target.etcd)}"))
     local: NodeSetup | None = next((node.setup for node in discovery.nodes if node.is_local), None)
     return target.replace(local_setup=local)
 

@@ -10,15 +10,15 @@ from typing import TYPE_CHECKING, TextIO
 
 from etcd_dr.cli.output import Page, ReaderGone, Screen, draw, hint_block
 from etcd_dr.documents.errors import command_error_document
-from etcd_dr.domain.text import plain
+from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, LocalStorageFull
 
 if TYPE_CHECKING:
-    from etcd_dr.paste import Paste
+    from etcd_dr.hint_completion import HintCompleter
 
 
 @dataclass(frozen=True, slots=True)
-class FailureReport:
+class ErrorReporter:
     """Prints a command's error and determines the exit status (docs/reference/exit-statuses.md).
 
     With `as_json`, the error is printed as a single line of JSON, so that scripts can separate it from the result and
@@ -30,35 +30,35 @@ class FailureReport:
     as_json: bool = False
     debug: bool = False
     status: int | None = None
-    paste: Paste | None = None
+    paste: HintCompleter | None = None
 
-    def status_of(self, error: EtcdDrError) -> int:
+    def exit_status_for(self, error: EtcdDrError) -> int:
         """Return the exit status for the error. The status of a canceled command is never overridden."""
         return error.exit_status if self.status is None or isinstance(error, Cancelled) else self.status
 
-    def tell(self, error: EtcdDrError) -> int:
+    def report(self, error: EtcdDrError) -> int:
         """Print the error and return the exit status. A failure to write to the stream is ignored."""
         if self.paste is not None:
-            error.next_step = self.paste.completed(error.next_step)
+            error.next_step = self.paste.complete(error.next_step)
         with contextlib.suppress(ReaderGone, LocalStorageFull, ValueError):
             if self.as_json:
                 Screen(self.stream).line(json.dumps({"error": command_error_document(error)}, ensure_ascii=False))
             else:
-                draw(Screen(self.stream), failure_page(error, debug=self.debug))
+                draw(Screen(self.stream), error_page(error, debug=self.debug))
             if self.debug:
                 Screen(self.stream).line("".join(traceback.format_exception(error)).rstrip())
-        return self.status_of(error)
+        return self.exit_status_for(error)
 
 
-def failure_page(error: EtcdDrError, *, debug: bool) -> Page:
+def error_page(error: EtcdDrError, *, debug: bool) -> Page:
     """Yield an error and its hint. With `debug`, also yield its context."""
-    yield hint_block(plain(str(error)), label="error: ")
+    yield hint_block(escape_unprintable(str(error)), label="error: ")
     yield hint_block(error.next_step, label="  next: ")
     if debug:
-        yield from (f"  {key}: {plain(str(value))}" for key, value in error.context.items())
+        yield from (f"  {key}: {escape_unprintable(str(value))}" for key, value in error.context.items())
 
 
-def bug(error: BaseException) -> EtcdDrError:
+def wrap_unexpected_error(error: BaseException) -> EtcdDrError:
     """Wrap an unexpected exception in an EtcdDrError that asks for a bug report. Its exit status is 70."""
     wrapped = EtcdDrError(
         f"unexpected error (this is probably a bug in etcd-dr): {type(error).__name__}: {error}"[:500],
@@ -69,7 +69,7 @@ def bug(error: BaseException) -> EtcdDrError:
     return wrapped
 
 
-def status_of_code(code: str) -> int:
+def exit_status_for_code(code: str) -> int:
     """Return the exit status for an error code, or 69 (unavailable) if the code is unknown."""
     error_classes = EtcdDrError.__subclasses__()
     for error_class in error_classes:  # Subclasses are appended during the iteration.

@@ -12,26 +12,26 @@ from shutil import which
 from typing import TYPE_CHECKING
 
 from etcd_dr import __version__
+from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Page, hint_block, table
-from etcd_dr.cli.run import Run
-from etcd_dr.commands import Docs
+from etcd_dr.commands import DocsCommand
 from etcd_dr.documents.guide import ManualEntryDocument, ManualIndexDocument, ManualPageDocument, VersionDocument
 from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.manual import Manual, ManualPage
 
-_NOT_RUN = (126, 127)  # The shell's exit statuses for "not executable" and "not found".
+_SHELL_FAILURE_STATUSES = (126, 127)  # The shell's exit statuses for "not executable" and "not found".
 
 
-def version(invocation: Run) -> None:
+def version(invocation: Invocation) -> None:
     document = VersionDocument(
         version=__version__,
         python=platform.python_version(),
         platform=platform.platform(),
         libraries=_library_versions(),
     )
-    invocation.answer(document, lambda: invocation.screen.write(_format_versions(document)))
+    invocation.print_result(document, lambda: invocation.screen.write(_format_versions(document)))
 
 
 def _format_versions(document: VersionDocument) -> str:
@@ -53,11 +53,11 @@ def _library_versions() -> dict[str, str]:
         for name in names:
             library, separator, _ = name.partition("-")
             if library in versions and separator and name.endswith(".dist-info"):
-                versions[library] = _stated_version(Path(directory, name, "METADATA")) or versions[library]
+                versions[library] = _read_metadata_version(Path(directory, name, "METADATA")) or versions[library]
     return versions
 
 
-def _stated_version(file: Path) -> str:
+def _read_metadata_version(file: Path) -> str:
     try:
         with file.open(encoding="utf-8") as lines:
             return next((line.partition(":")[2].strip() for line in lines if line.startswith("Version:")), "")
@@ -65,13 +65,13 @@ def _stated_version(file: Path) -> str:
         return ""
 
 
-def docs(invocation: Run, options: Docs) -> None:
+def docs(invocation: Invocation, options: DocsCommand) -> None:
     # Deferred because `version` must not load any adapters.
     from etcd_dr.adapters.manual import Manual
 
     manual = Manual.installed()
     if not options.words:
-        invocation.answer(_index_document(manual.pages), lambda: _contents(manual))
+        invocation.print_result(_index_document(manual.pages), lambda: _table_of_contents(manual))
         return
 
     query = " ".join(options.words)
@@ -80,11 +80,11 @@ def docs(invocation: Run, options: Docs) -> None:
         rows = [
             (f"etcd-dr docs {page.name}", ": ".join(filter(None, (page.page_title, page.title)))) for page in matches
         ]
-        invocation.answer(_index_document(matches), table(["COMMAND", "TOPIC"], rows))
+        invocation.print_result(_index_document(matches), table(["COMMAND", "TOPIC"], rows))
     else:
         [page] = matches
         document = ManualPageDocument(name=page.name, title=page.title, text=page.text)
-        invocation.answer(document, lambda: _show(invocation, page))
+        invocation.print_result(document, lambda: _show_page(invocation, page))
     # The note comes last, because a long page would scroll it off the screen.
     if unmentioned := " or ".join(map(repr, manual.unmentioned_words(query))):
         invocation.note(f"note: no page mentions {unmentioned}. The output shows the closest match.")
@@ -94,7 +94,7 @@ def _index_document(pages: Iterable[ManualPage]) -> ManualIndexDocument:
     return ManualIndexDocument(pages=[ManualEntryDocument(name=page.name, title=page.title) for page in pages])
 
 
-def _contents(manual: Manual) -> Page:
+def _table_of_contents(manual: Manual) -> Page:
     width = max(len(page.name) for page in manual.pages)
     for heading, pages in manual.contents():
         yield [f"{heading}:", *(f"  {page.name:{width}}  {page.title}" for page in pages), ""]
@@ -108,7 +108,7 @@ def _contents(manual: Manual) -> Page:
     )
 
 
-def _show(invocation: Run, page: ManualPage) -> None:
+def _show_page(invocation: Invocation, page: ManualPage) -> None:
     if not invocation.screen.is_terminal:
         invocation.screen.write(page.text)
         return
@@ -123,11 +123,11 @@ def _show(invocation: Run, page: ManualPage) -> None:
     with console.capture() as capture:
         console.print(Markdown(page.text, hyperlinks=False))
     rendered = "\n".join(line.rstrip() for line in capture.get().split("\n"))
-    if not _is_paged(rendered, invocation):
+    if not _show_in_pager(rendered, invocation):
         invocation.screen.write(rendered)
 
 
-def _is_paged(text: str, invocation: Run) -> bool:
+def _show_in_pager(text: str, invocation: Invocation) -> bool:
     """Display text in the user's pager, and return False if no pager could be used.
 
     As in git, the default pager is less, and an empty PAGER disables paging. LESS defaults to FRX, which prints short
@@ -150,4 +150,4 @@ def _is_paged(text: str, invocation: Run) -> bool:
             process.communicate(text.encode(errors="replace"))  # The user may quit before reading everything.
     finally:
         signal.signal(signal.SIGINT, previous_handler)
-    return process.returncode not in _NOT_RUN
+    return process.returncode not in _SHELL_FAILURE_STATUSES

@@ -8,48 +8,48 @@ from pathlib import Path
 
 from etcd_dr import __version__, commands
 from etcd_dr.adapters.identity_files import known_keys
-from etcd_dr.adapters.local_files import PartFiles
+from etcd_dr.adapters.local_files import AtomicFileSink
 from etcd_dr.adapters.manual import Manual
-from etcd_dr.adapters.packed_program import find_program
+from etcd_dr.adapters.release_archive import find_release
 from etcd_dr.adapters.signatures import trusted_signers
-from etcd_dr.cli.cluster_access import Place, open_place
-from etcd_dr.cli.output import STYLE_OF, Page, facts, hint_block, table
-from etcd_dr.cli.process import stopped_by_signals, whoami
-from etcd_dr.cli.run import Run
-from etcd_dr.config.export import named_files, shareable_yaml
+from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import STATUS_STYLES, Page, hint_block, key_value_table, table
+from etcd_dr.cli.process import cancel_on_signals, whoami
+from etcd_dr.config.export import export_cluster_yaml, list_kit_prerequisites
 from etcd_dr.documents.kit import CreatedKitDocument, KitCheckDocument, KitCheckReportDocument
-from etcd_dr.domain.readiness.kit import CONFIG_NAME, NODES_CHECK, KitCheck, KitFacts, KitFile, KitResult, worst
+from etcd_dr.domain.readiness.kit import CONFIG_NAME, NODES_CHECK, KitCheck, KitFacts, KitFile, KitResult, worst_result
 from etcd_dr.domain.snapshots.keys import needed_keys
 from etcd_dr.errors import Cancelled, EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.recovery import kit_ports
 from etcd_dr.wiring.toolset import make_encoder
-from etcd_dr.workflows.readiness.kit import check_files, check_kit, make_kit
-from etcd_dr.workflows.readiness.terms import stored_changes
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.readiness.kit import check_files, check_kit, create_kit
+from etcd_dr.workflows.readiness.settings import read_change_log_status
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 
-_VERDICTS = {
+_KIT_VERDICTS = {
     KitResult.PASSED: (0, "This kit is ready for a recovery."),
     KitResult.WARNING: (1, "This kit is usable for a recovery, but has warnings. Review them first."),
     KitResult.FAILED: (2, "This kit cannot be used until you fix the failed checks."),
 }
 """The exit status and the final message for each overall result of `etcd-dr kit check`."""
-_RESULT_WORDS = {KitResult.FAILED: "FAILED", KitResult.LEFT_OUT: "skipped"}
+_RESULT_LABELS = {KitResult.FAILED: "FAILED", KitResult.SKIPPED: "skipped"}
 _CHECK_TITLES = {"log of changes": "change log"}
 """Display names of the checks whose name in the JSON output is not the standard term."""
 
 
-def create(invocation: Run, options: commands.KitCreate) -> None:
-    program = find_program(options.archive)
+def create(invocation: Invocation, options: commands.KitCreateCommand) -> None:
+    program = find_release(options.archive)
     invocation.configured_target()  # Resolve the members too, because the kit lists them.
-    with open_place(invocation) as access:
-        kit = _kit_facts(access)
-        configuration = shareable_yaml(access.target, cluster=access.cluster, signers=kit.signers)
+    with open_cluster(invocation) as access:
+        kit = _collect_kit_facts(access)
+        configuration = export_cluster_yaml(access.target, cluster=access.cluster, signers=kit.signers)
     if program is not None:
         invocation.note(f"adding {program.archive.name} to the kit")
-    script = Manual.moment_script() if kit.covered_until is not None else b""
-    written = make_kit(
-        kit, configuration, options.directory.absolute(), sink=PartFiles(), program=program, script=script
+    script = Manual.pitr_script() if kit.covered_until is not None else b""
+    written = create_kit(
+        kit, configuration, options.directory.absolute(), sink=AtomicFileSink(), program=program, script=script
     )
 
     document = CreatedKitDocument.of(kit, options.directory.absolute(), written)
@@ -64,7 +64,7 @@ def create(invocation: Run, options: commands.KitCreate) -> None:
     ]
 
     def page() -> Page:
-        yield facts(rows)
+        yield key_value_table(rows)
         if program is None:
             yield (
                 "The kit does not include etcd-dr itself. For machines without network access, specify a release "
@@ -77,18 +77,18 @@ def create(invocation: Run, options: commands.KitCreate) -> None:
             )
         )
 
-    invocation.answer(document, page)
+    invocation.print_result(document, page)
 
 
-def _kit_facts(access: Place) -> KitFacts:
+def _collect_kit_facts(access: ClusterAccess) -> KitFacts:
     target = access.target
     control_plane = access.target.control_plane
-    catalogue = read_catalogue(access.archive)
-    newest = catalogue.newest_proven
+    catalog = read_catalog(access.archive)
+    newest = catalog.newest_verified
     manifest = newest.manifest if newest else None
     stages = manifest.stages if manifest else ()
     if manifest is None and target.encryption.enabled:
-        stages = make_encoder(target.need_recipients(), target.compression).stages
+        stages = make_encoder(target.require_recipients(), target.compression).stages
 
     recipients: tuple[str, ...] = ()
     for stage in stages:
@@ -96,17 +96,17 @@ def _kit_facts(access: Place) -> KitFacts:
         if stage.name == "age" and isinstance(stage_recipients, tuple):
             recipients += stage_recipients
     next_recipients = known_keys(target.encryption).next_recipients
-    changes = stored_changes(target, catalogue, access.archive, now=access.context.clock.now())
+    changes = read_change_log_status(target, catalog, access.archive, now=access.context.clock.now())
     return KitFacts(
         cluster=access.cluster,
         store_url=access.store.url(access.layout.root),
-        store_said=access.shell_url(access.layout.root),
-        made_at=access.context.clock.now(),
-        made_by=whoami(),
+        store_argument=access.shell_url(access.layout.root),
+        created_at=access.context.clock.now(),
+        created_by=whoami(),
         tool_version=__version__,
         recipients=recipients,
         is_encrypted=manifest.is_encrypted if manifest else target.encryption.enabled,
-        files=tuple(KitFile(key, str(path)) for key, path in named_files(target)),
+        files=tuple(KitFile(key, str(path)) for key, path in list_kit_prerequisites(target)),
         server_version=manifest.source.etcd_version if manifest else None,
         platform=manifest.source.platform if manifest else target.platform,
         snapshot_id=manifest.id if manifest else None,
@@ -115,7 +115,7 @@ def _kit_facts(access: Place) -> KitFacts:
         if control_plane
         else (),
         companions=tuple(file.name for file in manifest.companions.files) if manifest and manifest.companions else (),
-        other_keys=needed_keys(catalogue.snapshots, in_use=frozenset(recipients)),
+        other_keys=needed_keys(catalog.snapshots, in_use=frozenset(recipients)),
         signers=trusted_signers(target.trust, access.context.events),
         covered_until=changes.covered_until if changes is not None else None,
         server=target.server if target.server is not None and target.server.token_file else None,
@@ -123,12 +123,14 @@ def _kit_facts(access: Place) -> KitFacts:
     )
 
 
-def check(invocation: Run, options: commands.KitCheck) -> int:
+def check(invocation: Invocation, options: commands.KitCheckCommand) -> int:
     kit = options.directory.absolute()
-    kit_invocation = Run(invocation.options.replace(config=kit / CONFIG_NAME), invocation.process, invocation.cleanup)
-    checks = list(_kit_checks(kit_invocation, kit))
-    result = worst(checks)
-    status, verdict = _VERDICTS[result]
+    kit_invocation = Invocation(
+        invocation.options.replace(config=kit / CONFIG_NAME), invocation.process, invocation.cleanup
+    )
+    checks = list(_run_kit_checks(kit_invocation, kit))
+    result = worst_result(checks)
+    status, verdict = _KIT_VERDICTS[result]
     if result is KitResult.WARNING and any(
         kit_check.name == NODES_CHECK and kit_check.result is result for kit_check in checks
     ):
@@ -138,7 +140,7 @@ def check(invocation: Run, options: commands.KitCheck) -> int:
         rows = (
             (
                 _check_title(kit_check),
-                (_RESULT_WORDS.get(kit_check.result, kit_check.result), STYLE_OF[kit_check.result]),
+                (_RESULT_LABELS.get(kit_check.result, kit_check.result), STATUS_STYLES[kit_check.result]),
                 kit_check.detail,
             )
             for kit_check in checks
@@ -152,7 +154,7 @@ def check(invocation: Run, options: commands.KitCheck) -> int:
     document = KitCheckReportDocument(
         directory=str(kit), result=result, checks=[KitCheckDocument.of(kit_check) for kit_check in checks]
     )
-    invocation.answer(document, page)
+    invocation.print_result(document, page)
     return status
 
 
@@ -160,7 +162,7 @@ def _check_title(check: KitCheck) -> str:
     return _CHECK_TITLES.get(check.name, check.name)
 
 
-def _kit_checks(invocation: Run, kit: Path) -> Iterator[KitCheck]:
+def _run_kit_checks(invocation: Invocation, kit: Path) -> Iterator[KitCheck]:
     try:
         target = invocation.target(needs_nodes=True)
     except EtcdDrError as error:
@@ -169,9 +171,9 @@ def _kit_checks(invocation: Run, kit: Path) -> Iterator[KitCheck]:
     else:
         detail = f"{kit / CONFIG_NAME} describes {target.name or 'one cluster'}"
         yield KitCheck("configuration", KitResult.PASSED, detail)
-        yield from check_files(kit, named_files(target))
+        yield from check_files(kit, list_kit_prerequisites(target))
     try:
-        with stopped_by_signals() as cancellation, open_place(invocation, invocation.context(cancellation)) as access:
+        with cancel_on_signals() as cancellation, open_cluster(invocation, invocation.context(cancellation)) as access:
             ports = kit_ports(access.target, access.archive, invocation.environment)
             checks = list(check_kit(kit, ports=ports))
     except Cancelled:

@@ -26,7 +26,7 @@ from functools import lru_cache
 from itertools import chain, islice, pairwise
 from typing import TYPE_CHECKING, TextIO, TypeAlias
 
-from etcd_dr.domain.text import plain
+from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import LocalStorageFull
 from etcd_dr.hints import ShellCommand, hint_parts
 
@@ -34,25 +34,25 @@ if TYPE_CHECKING:
     from etcd_dr.documents.base import JsonDocument
 
 READER_GONE_STATUS = 141  # 128 + SIGPIPE, as if that signal had killed the process.
-_CODES = {"good": "32", "bad": "1;31", "doubtful": "33", "weak": "2", "strong": "1"}
+_SGR_CODES = {"good": "32", "bad": "1;31", "doubtful": "33", "weak": "2", "strong": "1"}
 """The ECMA-48 SGR parameters for each style. Other styles, such as `whole`, affect only the layout."""
-_JUDGED = {
+_STATUSES_BY_STYLE = {
     "good": "ok met yes passed finished done healthy answers",
     "doubtful": "warning unknown at-risk yes-but reservation doubt inconclusive learner down never-started said-intact "
     "open new under-way aborting",
     "bad": "critical broken no obstacle failed damaged foreign wiped said-lost",
     "weak": "info unset note left-out aborted undone",
 }
-STYLE_OF = {word: style for style, words in _JUDGED.items() for word in words.split()}
+STATUS_STYLES = {word: style for style, words in _STATUSES_BY_STYLE.items() for word in words.split()}
 """The display style for each status value, such as a member state or a verification result."""
-_USUAL_COLUMNS = 80
-_ANY_WIDTH = 1 << 30
-_GAP = 2
-_ROWS_AT_ONCE = 1000
+_DEFAULT_COLUMNS = 80
+_UNLIMITED_WIDTH = 1 << 30
+_COLUMN_GAP = 2
+_BATCH_SIZE = 1000
 """Long tables and lists are processed in batches, because their complete text can be larger than the database."""
-_RECENT_CELLS = 64  # Most cells repeat the cell in the previous row.
-_COMFORTABLE_COLUMNS = 16
-_BEARABLE_COLUMNS = 10
+_CELL_CACHE_SIZE = 64  # Most cells repeat the cell in the previous row.
+_PREFERRED_COLUMN_WIDTH = 16
+_MIN_COLUMN_WIDTH = 10
 _WORD = re.compile(r"\S+")
 _WORD_OR_CODE = re.compile(r"(?:`[^`]*`|\S)+")
 _LINE_PREFIX = re.compile(r" *(?:[-*] |\d+\. +)?")
@@ -72,10 +72,10 @@ class Screen:
     output that is not meant to be pasted.
     """
 
-    def __init__(self, stream: TextIO, *, columns: int | None = None, folds_all: bool = False) -> None:
+    def __init__(self, stream: TextIO, *, columns: int | None = None, wrap_commands: bool = False) -> None:
         self.stream = stream
         self.columns = columns
-        self.folds_all = folds_all
+        self.wrap_commands = wrap_commands
 
     @property
     def is_terminal(self) -> bool:
@@ -90,9 +90,9 @@ class Screen:
         if columns.isdigit() and int(columns):
             return int(columns)
         try:
-            return os.get_terminal_size(self.stream.fileno()).columns or _USUAL_COLUMNS
+            return os.get_terminal_size(self.stream.fileno()).columns or _DEFAULT_COLUMNS
         except (OSError, ValueError):
-            return _USUAL_COLUMNS
+            return _DEFAULT_COLUMNS
 
     def check_reader(self) -> None:
         """Raise ReaderGone if the reader has closed the pipe, without writing to it."""
@@ -103,7 +103,7 @@ class Screen:
         except (OSError, ValueError):
             return  # A stream without a file descriptor is not a pipe.
         if is_gone and not self.is_terminal:
-            silence(self.stream)
+            redirect_to_null(self.stream)
             raise ReaderGone
 
     @property
@@ -114,7 +114,7 @@ class Screen:
     def write(self, text: str) -> None:
         """Write the text and flush the stream. Raises ReaderGone or LocalStorageFull if the write fails."""
         try:
-            with written_to(self.stream):
+            with translate_write_errors(self.stream):
                 self.stream.write(text)
                 self.stream.flush()
         except UnicodeEncodeError:
@@ -125,19 +125,19 @@ class Screen:
 
 
 @contextlib.contextmanager
-def written_to(stream: TextIO) -> Iterator[None]:
+def translate_write_errors(stream: TextIO) -> Iterator[None]:
     """Convert a broken pipe to ReaderGone, and any other write error to LocalStorageFull."""
     try:
         yield
     except BrokenPipeError as error:
-        silence(stream)
+        redirect_to_null(stream)
         raise ReaderGone from error
     except OSError as error:
-        silence(stream)
+        redirect_to_null(stream)
         raise LocalStorageFull(f"cannot write the output: {error.strerror}", subject="standard output") from error
 
 
-def silence(stream: TextIO) -> None:
+def redirect_to_null(stream: TextIO) -> None:
     """Redirect a broken stream to /dev/null, so that Python's final flush at exit does not fail."""
     with contextlib.suppress(OSError, ValueError):
         null_fd = os.open(os.devnull, os.O_WRONLY)
@@ -148,7 +148,7 @@ def silence(stream: TextIO) -> None:
 Document: TypeAlias = "JsonDocument | Mapping[str, object]"
 
 
-class Output(StrEnum):
+class OutputFormat(StrEnum):
     TABLE = "table"
     JSON = "json"
     YAML = "yaml"
@@ -158,17 +158,17 @@ def _to_dict(document: Document) -> dict[str, object]:
     return dict(document) if isinstance(document, Mapping) else document.to_dict()
 
 
-def document_text(output: Output, document: Document) -> str:
+def document_text(output: OutputFormat, document: Document) -> str:
     """Return the document as JSON or YAML with a trailing newline."""
-    if output is Output.JSON:
+    if output is OutputFormat.JSON:
         return json.dumps(_to_dict(document), indent=2, ensure_ascii=False) + "\n"
-    from etcd_dr.domain.yaml_text import yaml_text  # PyYAML is slow to import.
+    from etcd_dr.domain.yaml_text import dump_yaml  # PyYAML is slow to import.
 
-    return yaml_text(_to_dict(document))
+    return dump_yaml(_to_dict(document))
 
 
-def long_document_text(
-    output: Output, document: Document, key: str, items: Iterable[object], *, at_once: int = _ROWS_AT_ONCE
+def document_chunks(
+    output: OutputFormat, document: Document, key: str, items: Iterable[object], *, batch_size: int = _BATCH_SIZE
 ) -> Iterator[str]:
     """Yield the serialized document in chunks, with `items` as the list under `key`.
 
@@ -187,24 +187,24 @@ def long_document_text(
 
     remaining = iter(items)
     start = 0
-    batch = list(islice(remaining, at_once))
-    while next_batch := list(islice(remaining, at_once)):
+    batch = list(islice(remaining, batch_size))
+    while next_batch := list(islice(remaining, batch_size)):
         yield serialize([*batch, placeholder])[start:-suffix_length]
         batch = next_batch
         start = prefix_length
     yield serialize(batch)[start:]
 
 
-def stream_text(output: Output, document: Document) -> str:
+def stream_text(output: OutputFormat, document: Document) -> str:
     """Serialize one document of a stream, as a single line of JSON or as YAML with a leading `---`."""
-    if output is Output.JSON:
+    if output is OutputFormat.JSON:
         return json.dumps(_to_dict(document), ensure_ascii=False) + "\n"
     return "---\n" + document_text(output, document)
 
 
-Word = tuple[str, str]
+StyledText = tuple[str, str]
 """A (text, style) pair. Text in the `whole` style is not wrapped, so that it can be pasted."""
-Cell = str | int | Word | None
+Cell = str | int | StyledText | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -214,7 +214,7 @@ class Table:
     The columns listed in `right` are right-aligned. A table without headings has two columns, for labels and values.
     """
 
-    rows: Iterable[Sequence[Word]]
+    rows: Iterable[Sequence[StyledText]]
     """The rows, which must support repeated iteration."""
     headings: Sequence[str] = ()
     right: Sequence[str] = ()
@@ -229,9 +229,9 @@ class HintBlock:
     style: str
 
 
-Part = Cell | Table | HintBlock | Iterable["Part"]
+PageElement = Cell | Table | HintBlock | Iterable["PageElement"]
 """A line, a table, a hint, or an iterable of these elements. An empty string prints a blank line."""
-Page = Iterator[Part]
+Page = Iterator[PageElement]
 
 
 def hint_block(text: str, *, label: str = "next: ", style: str = "") -> HintBlock:
@@ -239,7 +239,7 @@ def hint_block(text: str, *, label: str = "next: ", style: str = "") -> HintBloc
     return HintBlock(text, label, style)
 
 
-def hint_cell(text: str) -> Word:
+def hint_cell(text: str) -> StyledText:
     """Return a cell that displays a hint in a `key_value_table`."""
     return text, _HINT
 
@@ -248,7 +248,7 @@ def table(
     headings: Sequence[str], rows: Iterable[Sequence[Cell]], *, right: Sequence[str] = (), unknown: str = ""
 ) -> Table:
     """Build a table. The columns listed in `right` are right-aligned, and None is displayed as `unknown`."""
-    return Table([[_word(unknown if cell is None else cell) for cell in row] for row in rows], headings, right)
+    return Table([[_escape_cell(unknown if cell is None else cell) for cell in row] for row in rows], headings, right)
 
 
 def long_table(
@@ -257,18 +257,18 @@ def long_table(
     """Build a table whose rows are not kept in memory. `rows` is called once to measure them and once to print them."""
 
     class LazyRows:
-        def __iter__(self) -> Iterator[list[Word]]:
-            return ([(plain(text), "") for text in row] for row in rows())
+        def __iter__(self) -> Iterator[list[StyledText]]:
+            return ([(escape_unprintable(text), "") for text in row] for row in rows())
 
     return Table(LazyRows(), headings, right)
 
 
-def facts(pairs: Iterable[tuple[Cell, Cell]]) -> Table:
+def key_value_table(pairs: Iterable[tuple[Cell, Cell]]) -> Table:
     """Build a two-column table of labels and values."""
-    return Table([[_word(name), _word(value)] for name, value in pairs])
+    return Table([[_escape_cell(name), _escape_cell(value)] for name, value in pairs])
 
 
-def _word(cell: Cell) -> Word:
+def _escape_cell(cell: Cell) -> StyledText:
     if isinstance(cell, tuple):
         text, style = cell
     else:
@@ -276,29 +276,29 @@ def _word(cell: Cell) -> Word:
         style = ""
     if style == _HINT:
         return text, style  # `_hint_lines` escapes each line of a hint.
-    return plain(text), style
+    return escape_unprintable(text), style
 
 
-def draw(screen: Screen, *parts: Part, indent: int = 0) -> None:
+def draw(screen: Screen, *parts: PageElement, indent: int = 0) -> None:
     """Write a page to the screen."""
-    lines = _shown_lines(screen, parts, indent=indent, is_redrawn=False)
-    while text := "".join(islice(lines, _ROWS_AT_ONCE)):
+    lines = _render_lines(screen, parts, indent=indent, is_redrawn=False)
+    while text := "".join(islice(lines, _BATCH_SIZE)):
         screen.write(text)
 
 
-def rendered(screen: Screen, *parts: Part, indent: int = 0, is_redrawn: bool = False) -> str:
+def render_to_string(screen: Screen, *parts: PageElement, indent: int = 0, is_redrawn: bool = False) -> str:
     """Return the text that `draw` would write. If `is_redrawn` is set, lines are truncated to the screen width."""
-    return "".join(_shown_lines(screen, parts, indent=indent, is_redrawn=is_redrawn))
+    return "".join(_render_lines(screen, parts, indent=indent, is_redrawn=is_redrawn))
 
 
-def _shown_lines(screen: Screen, parts: Sequence[Part], *, indent: int, is_redrawn: bool) -> Iterator[str]:
-    max_width = (screen.width or _ANY_WIDTH) - indent
+def _render_lines(screen: Screen, parts: Sequence[PageElement], *, indent: int, is_redrawn: bool) -> Iterator[str]:
+    max_width = (screen.width or _UNLIMITED_WIDTH) - indent
     use_color = screen.can_redraw or any(os.environ.get(name) for name in ("FORCE_COLOR", "TTY_COMPATIBLE"))
-    codes = _CODES if use_color and os.environ.get("TERM") != "dumb" else {}
+    codes = _SGR_CODES if use_color and os.environ.get("TERM") != "dumb" else {}
     if os.environ.get("NO_COLOR"):
         codes = {style: code[:1] for style, code in codes.items() if code[:1] in "12"}
-    for line in _lines([*parts], max_width, folds_all=is_redrawn or screen.folds_all):
-        remaining = max_width if is_redrawn else _ANY_WIDTH
+    for line in _layout_lines([*parts], max_width, wrap_commands=is_redrawn or screen.wrap_commands):
+        remaining = max_width if is_redrawn else _UNLIMITED_WIDTH
         output = " " * indent
         for word, style in line:
             piece = word[: max(remaining, 0)]
@@ -307,46 +307,48 @@ def _shown_lines(screen: Screen, parts: Sequence[Part], *, indent: int, is_redra
         yield f"{output.rstrip()}\n"
 
 
-def _lines(part: Part, max_width: int, *, folds_all: bool) -> Iterator[list[Word]]:
+def _layout_lines(part: PageElement, max_width: int, *, wrap_commands: bool) -> Iterator[list[StyledText]]:
     """Yield each line of a page element as a list of styled fragments."""
     if isinstance(part, Table):
         yield from (
             _table_lines(part, max_width)
             if part.headings
-            else _pair_lines([*part.rows], max_width, folds_all=folds_all)
+            else _pair_lines([*part.rows], max_width, wrap_commands=wrap_commands)
         )
     elif isinstance(part, HintBlock):
-        label = plain(part.label)
-        for index, line in enumerate(_hint_lines(part.text, max_width - _width(label), folds_all=folds_all)):
-            yield [((" " * _width(label) if index else label) + line, part.style)]
+        label = escape_unprintable(part.label)
+        for index, line in enumerate(
+            _hint_lines(part.text, max_width - _display_width(label), wrap_commands=wrap_commands)
+        ):
+            yield [((" " * _display_width(label) if index else label) + line, part.style)]
     elif part is None or isinstance(part, str | int | tuple):
-        text, style = _word(part)
-        is_whole = style == "whole" and not folds_all
-        yield from ([(line, style)] for line in ([text] if is_whole else _wrapped(text, max_width)))
+        text, style = _escape_cell(part)
+        is_whole = style == "whole" and not wrap_commands
+        yield from ([(line, style)] for line in ([text] if is_whole else _wrap_prose(text, max_width)))
     else:
         for child in part:
-            yield from _lines(child, max_width, folds_all=folds_all)
+            yield from _layout_lines(child, max_width, wrap_commands=wrap_commands)
 
 
-def _hint_lines(text: str, width: int, *, folds_all: bool) -> Iterator[str]:
+def _hint_lines(text: str, width: int, *, wrap_commands: bool) -> Iterator[str]:
     """Yield the escaped lines of a hint."""
     for part in hint_parts(text):
         if isinstance(part, ShellCommand):
-            line = _COMMAND_INDENT + plain(part.text)
-            yield from _wrapped(line, width) if folds_all else [line]
+            line = _COMMAND_INDENT + escape_unprintable(part.text)
+            yield from _wrap_prose(line, width) if wrap_commands else [line]
         else:
-            yield from _wrapped(plain(part), width)
+            yield from _wrap_prose(escape_unprintable(part), width)
 
 
-def _wrapped(text: str, width: int) -> list[str]:
+def _wrap_prose(text: str, width: int) -> list[str]:
     """Return a line of prose wrapped to the width, keeping its indentation. Text in backticks stays on one line."""
     match = _LINE_PREFIX.match(text)
     prefix = match[0] if match else ""
-    first, *rest = folded(text.removeprefix(prefix), width - len(prefix), words=_WORD_OR_CODE)
+    first, *rest = wrap_text(text.removeprefix(prefix), width - len(prefix), words=_WORD_OR_CODE)
     return [prefix + first, *(" " * len(prefix) + line for line in rest)]
 
 
-def folded(text: str, width: int, *, words: re.Pattern[str] = _WORD) -> list[str]:
+def wrap_text(text: str, width: int, *, words: re.Pattern[str] = _WORD) -> list[str]:
     """Return the lines of a text, wrapped between words. A word that exceeds the width gets its own line."""
     if len(text) <= width:
         return [text.rstrip()]
@@ -357,13 +359,13 @@ def folded(text: str, width: int, *, words: re.Pattern[str] = _WORD) -> list[str
     return [text[start:end].rstrip() for start, end in pairwise([*breaks, len(text)])]
 
 
-def _table_lines(table: Table, max_width: int) -> Iterator[list[Word]]:
+def _table_lines(table: Table, max_width: int) -> Iterator[list[StyledText]]:
     headings = [(heading, "strong") for heading in table.headings]
-    natural_widths, longest_words = _measured(chain([headings], table.rows), columns=len(headings))
-    for minimum in (_COMFORTABLE_COLUMNS, _BEARABLE_COLUMNS):
+    natural_widths, longest_words = _measure_columns(chain([headings], table.rows), columns=len(headings))
+    for minimum in (_PREFERRED_COLUMN_WIDTH, _MIN_COLUMN_WIDTH):
         # A minimum width prevents long text from being wrapped to one word per line.
         min_widths = [max(word, min(text, minimum)) for text, word in zip(natural_widths, longest_words, strict=True)]
-        widths = _fitted(natural_widths, min_widths, room=max_width)
+        widths = _fit_columns(natural_widths, min_widths, max_width=max_width)
         if widths is not None:
             break
     if widths is None:
@@ -373,25 +375,25 @@ def _table_lines(table: Table, max_width: int) -> Iterator[list[Word]]:
             pairs = [(heading, (text, style)) for heading, (text, style) in zip(headings, row, strict=True) if text]
             yield from _pair_lines(pairs, max_width)
         return
-    padded = lru_cache(_RECENT_CELLS)(_padded)
+    padded = lru_cache(_CELL_CACHE_SIZE)(_pad_cell)
     are_right = [heading in table.right for heading in table.headings]
     for line in chain([headings], table.rows):
         cells = [*map(padded, line, widths, are_right)]
         for index in range(max(map(len, cells))):
-            words: list[Word] = []
+            words: list[StyledText] = []
             for cell, width in zip(cells, widths, strict=True):
-                words += cell[index] if index < len(cell) else [(" " * (width + _GAP), "")]
+                words += cell[index] if index < len(cell) else [(" " * (width + _COLUMN_GAP), "")]
             yield words
 
 
-def _padded(cell: Word, width: int, is_right: bool) -> list[tuple[Word, ...]]:
+def _pad_cell(cell: StyledText, width: int, is_right: bool) -> list[tuple[StyledText, ...]]:
     """Return the wrapped lines of a cell, each padded to the column width plus the gap between columns."""
     text, style = cell
-    lines: list[tuple[Word, ...]] = []
-    for piece in folded(text, width):
-        padding = " " * (width - _width(piece))
+    lines: list[tuple[StyledText, ...]] = []
+    for piece in wrap_text(text, width):
+        padding = " " * (width - _display_width(piece))
         before = padding if is_right else ""
-        after = ("" if is_right else padding) + " " * _GAP
+        after = ("" if is_right else padding) + " " * _COLUMN_GAP
         if style:
             lines.append(((before, ""), (piece, style), (after, "")))
         else:
@@ -399,10 +401,10 @@ def _padded(cell: Word, width: int, is_right: bool) -> list[tuple[Word, ...]]:
     return lines
 
 
-def _fitted(natural_widths: Sequence[int], min_widths: Sequence[int], *, room: int) -> list[int] | None:
+def _fit_columns(natural_widths: Sequence[int], min_widths: Sequence[int], *, max_width: int) -> list[int] | None:
     """Return the width of each column, or None if even the minimum widths do not fit."""
     widths = list(min_widths)
-    remaining = room - sum(widths) - _GAP * (len(widths) - 1)
+    remaining = max_width - sum(widths) - _COLUMN_GAP * (len(widths) - 1)
     if remaining < 0:
         return None
     for index in sorted(range(len(widths)), key=lambda n: natural_widths[n] - min_widths[n]):
@@ -412,38 +414,40 @@ def _fitted(natural_widths: Sequence[int], min_widths: Sequence[int], *, room: i
     return widths
 
 
-def _measured(rows: Iterator[Sequence[Word]], *, columns: int) -> tuple[list[int], list[int]]:
+def _measure_columns(rows: Iterator[Sequence[StyledText]], *, columns: int) -> tuple[list[int], list[int]]:
     """Return two lists with one width per column: the widest cell, and the widest single word."""
     texts = [0] * columns
     words = [0] * columns
-    while batch := list(islice(rows, _ROWS_AT_ONCE)):
+    while batch := list(islice(rows, _BATCH_SIZE)):
         for index, column in enumerate(zip(*batch, strict=True)):
             cells = {text for text, _ in column}
-            texts[index] = max(texts[index], *map(_width, cells))
-            words[index] = max([words[index], *map(_width, " ".join(cells).split())])
+            texts[index] = max(texts[index], *map(_display_width, cells))
+            words[index] = max([words[index], *map(_display_width, " ".join(cells).split())])
     return texts, words
 
 
-def _pair_lines(pairs: Sequence[Sequence[Word]], max_width: int, *, folds_all: bool = False) -> Iterator[list[Word]]:
+def _pair_lines(
+    pairs: Sequence[Sequence[StyledText]], max_width: int, *, wrap_commands: bool = False
+) -> Iterator[list[StyledText]]:
     """Yield the lines of a key-value table. A value that does not fit next to its label is placed below it."""
-    indent = max((_width(name) for (name, _), _ in pairs), default=0) + _GAP
+    indent = max((_display_width(name) for (name, _), _ in pairs), default=0) + _COLUMN_GAP
     for name, (text, style) in pairs:
-        is_whole = style == "whole" and not folds_all
-        longest = 0 if is_whole or style == _HINT else max(map(_width, text.split()), default=0)
+        is_whole = style == "whole" and not wrap_commands
+        longest = 0 if is_whole or style == _HINT else max(map(_display_width, text.split()), default=0)
         is_below = longest > max_width - indent
-        margin = _GAP if is_below else indent
+        margin = _COLUMN_GAP if is_below else indent
         if is_below and name[0]:
             yield [name]
         if style == _HINT:
-            pieces = [*_hint_lines(text, max_width - margin, folds_all=folds_all)]
+            pieces = [*_hint_lines(text, max_width - margin, wrap_commands=wrap_commands)]
         else:
-            pieces = [text] if is_whole else folded(text, max_width - margin)
+            pieces = [text] if is_whole else wrap_text(text, max_width - margin)
         for index, piece in enumerate(pieces):
             label = name if index == 0 and not is_below else ("", "")
-            yield [label, (" " * (margin - _width(label[0])), ""), (piece, style)]
+            yield [label, (" " * (margin - _display_width(label[0])), ""), (piece, style)]
 
 
-def _width(text: str) -> int:
+def _display_width(text: str) -> int:
     """Return the display width of the text. Wide characters take two columns, and combining characters take none."""
     if text.isascii():
         return len(text)

@@ -31,15 +31,15 @@ if TYPE_CHECKING:
     from etcd_dr.adapters.context import CancellationSwitch
 
 
-USUAL_PLACES = (Path("etcd-dr.yaml"), Path("/etc/etcd-dr/etcd-dr.yaml"))
-PATIENCE_SECONDS = 1.5
+DEFAULT_CONFIG_PATHS = (Path("etcd-dr.yaml"), Path("/etc/etcd-dr/etcd-dr.yaml"))
+STOP_GRACE_SECONDS = 1.5
 SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 STOP_WORDS = ("q", "quit", "stop", "n", "no")
 """Responses that cancel a prompt, unless they are among the prompt's choices."""
 _SHOW_CURSOR = "\x1b[?25h"
-_WAKE = signal.SIGURG
-_AGAIN_SOON_SECONDS = 0.05
-_AGAIN_SECONDS = 1.0
+_WAKE_SIGNAL = signal.SIGURG
+_FIRST_WAKE_RETRY_SECONDS = 0.05
+_WAKE_RETRY_SECONDS = 1.0
 """The interval between repeated wake-up signals, which must exceed 200 ms.
 
 gRPC checks for signals every 200 ms, but restarts that timer whenever it is interrupted (see
@@ -59,11 +59,11 @@ class Process:
     stdin: TextIO
     stdout: TextIO
     stderr: TextIO
-    usual_places: tuple[Path, ...] = USUAL_PLACES
+    default_config_paths: tuple[Path, ...] = DEFAULT_CONFIG_PATHS
     detects_local_etcd: bool = False
 
     @classmethod
-    def this_one(cls) -> Process:
+    def current(cls) -> Process:
         """Return the current process's environment and streams, redirecting closed streams to /dev/null."""
         # A file or socket could otherwise reuse a closed descriptor and receive a library's stray output.
         for number in range(3):
@@ -86,7 +86,7 @@ def whoami() -> str:
     return f"{user}@{socket.gethostname()}"
 
 
-def home_directory(*, instead: str) -> Path:
+def home_directory(*, next_step: str) -> Path:
     """Return the user's home directory.
 
     Raises ConfigError, with `next_step` as the hint, if HOME is not set and the user has no passwd entry.
@@ -94,7 +94,9 @@ def home_directory(*, instead: str) -> Path:
     try:
         return Path.home()
     except RuntimeError as error:
-        raise ConfigError("cannot determine the user's home directory", subject=whoami(), next_step=instead) from error
+        raise ConfigError(
+            "cannot determine the user's home directory", subject=whoami(), next_step=next_step
+        ) from error
 
 
 class StopHandler:
@@ -104,40 +106,40 @@ class StopHandler:
     expires, it passes a cancellation error to `report` and exits the process.
     """
 
-    def __init__(self, *, tell: Callable[[Cancelled], object], may_end_hard: Callable[[], bool]) -> None:
-        self._tell = tell
-        self._may_end_hard = may_end_hard
-        self._telling = threading.Lock()
+    def __init__(self, *, report: Callable[[Cancelled], object], can_force_exit: Callable[[], bool]) -> None:
+        self._report = report
+        self._can_force_exit = can_force_exit
+        self._report_lock = threading.Lock()
         self.signal_name = ""
         self.has_interrupted = False
         """Whether this handler raised KeyboardInterrupt. Libraries such as pydantic may wrap that exception."""
 
     def __call__(self, number: int, _frame: object) -> None:
         self.has_interrupted = True
-        self.heard(number)
+        self.record_signal(number)
         raise KeyboardInterrupt
 
-    def heard(self, number: int) -> None:
+    def record_signal(self, number: int) -> None:
         """Record the first signal and, if allowed, schedule a forced exit. Safe to call from a signal handler."""
         if self.signal_name:
             return
         self.signal_name = signal.Signals(number).name
-        if self._may_end_hard():
-            timer = threading.Timer(PATIENCE_SECONDS, self._end)
+        if self._can_force_exit():
+            timer = threading.Timer(STOP_GRACE_SECONDS, self._force_exit)
             timer.daemon = True
             timer.start()
 
-    def claim(self) -> bool:
+    def acquire_report_lock(self) -> bool:
         """Return True for the first caller only, so that the final error is printed once."""
-        return self._telling.acquire(blocking=False)
+        return self._report_lock.acquire(blocking=False)
 
-    def _end(self) -> None:
-        if self.claim():
-            self._tell(stopped(self.signal_name))
+    def _force_exit(self) -> None:
+        if self.acquire_report_lock():
+            self._report(cancellation_error(self.signal_name))
             os._exit(Cancelled.exit_status)
 
 
-def stopped(signal_name: str) -> Cancelled:
+def cancellation_error(signal_name: str) -> Cancelled:
     """Return the error for a command that was stopped by a signal."""
     return Cancelled(f"the operation was canceled ({signal_name or signal.SIGINT.name})")
 
@@ -151,7 +153,7 @@ def show_cursor(stream: TextIO) -> None:
 
 
 @contextmanager
-def handled_by(handler: Callable[[int, Any], object]) -> Iterator[Mapping[signal.Signals, Any]]:
+def override_signal_handlers(handler: Callable[[int, Any], object]) -> Iterator[Mapping[signal.Signals, Any]]:
     """Temporarily install `handler` for the termination signals, and yield the previous handlers.
 
     Ignored signals stay ignored, as nohup requires.
@@ -169,7 +171,7 @@ def handled_by(handler: Callable[[int, Any], object]) -> Iterator[Mapping[signal
 
 
 @contextmanager
-def stopped_by_signals() -> Iterator[CancellationSwitch]:
+def cancel_on_signals() -> Iterator[CancellationSwitch]:
     """Yield a cancellation switch that is triggered by the first termination signal.
 
     A second signal raises KeyboardInterrupt. A signal received earlier triggers the switch immediately, because a
@@ -177,14 +179,14 @@ def stopped_by_signals() -> Iterator[CancellationSwitch]:
     """
     installed = map(signal.getsignal, SIGNALS)
     outer = next((handler for handler in installed if isinstance(handler, StopHandler)), None)
-    handler = _Asking(outer)
-    with handled_by(handler):
+    handler = _CancellationHandler(outer)
+    with override_signal_handlers(handler):
         if outer is not None and outer.signal_name:
             handler.switch.cancel(outer.signal_name)
         yield handler.switch
 
 
-class _Asking:
+class _CancellationHandler:
     """A signal handler that triggers a cancellation switch and notifies the process-wide handler, `outer`."""
 
     def __init__(self, outer: StopHandler | None) -> None:
@@ -199,10 +201,10 @@ class _Asking:
             raise KeyboardInterrupt
         self.switch.cancel(signal.Signals(number).name)
         if self._outer is not None:
-            self._outer.heard(number)
+            self._outer.record_signal(number)
 
 
-def read_answer(stdin: TextIO) -> str:
+def read_user_input(stdin: TextIO) -> str:
     """Read a line of user input. Return an empty string at end of input or after a termination signal.
 
     Python resumes a read if the signal handler returns normally (PEP 475), so this function installs a handler that
@@ -211,20 +213,23 @@ def read_answer(stdin: TextIO) -> str:
     if threading.current_thread() is not threading.main_thread():
         return stdin.readline()
     try:
-        with handled_by(signal.default_int_handler) as previous:
-            if any(isinstance(handler, _Asking) and handler.switch.is_cancelled for handler in previous.values()):
+        with override_signal_handlers(signal.default_int_handler) as previous:
+            if any(
+                isinstance(handler, _CancellationHandler) and handler.switch.is_cancelled
+                for handler in previous.values()
+            ):
                 return ""
             return stdin.readline()
     except KeyboardInterrupt:
         return ""
 
 
-def wake_at_signals() -> None:
+def wake_main_thread_on_signals() -> None:
     """Ensure that signals wake the main thread even if it is blocked. Call this once, from the main thread."""
-    _Waking().start()
+    _MainThreadWaker().start()
 
 
-class _Waking:
+class _MainThreadWaker:
     """A background thread that interrupts the main thread whenever a signal arrives.
 
     Python runs signal handlers only in the main thread. If the kernel delivers a signal to another thread, a main
@@ -236,22 +241,22 @@ class _Waking:
     """
 
     def __init__(self) -> None:
-        self._main = threading.main_thread().ident or 0
+        self._main_thread_id = threading.main_thread().ident or 0
         self._is_awake = True
-        self._told, write_fd = os.pipe()
+        self._read_fd, write_fd = os.pipe()
         os.set_blocking(write_fd, False)  # A signal handler must never block.
-        signal.signal(_WAKE, self._woken)
+        signal.signal(_WAKE_SIGNAL, self._mark_awake)
         signal.set_wakeup_fd(write_fd, warn_on_full_buffer=False)  # A full pipe already guarantees a wake-up.
 
     def start(self) -> None:
         threading.Thread(target=self._run, name="signals", daemon=True).start()
 
-    def _woken(self, _number: int, _frame: object) -> None:
+    def _mark_awake(self, _number: int, _frame: object) -> None:
         self._is_awake = True
 
     def _run(self) -> None:
         while True:
-            if set(os.read(self._told, 4096)) - {_WAKE}:
+            if set(os.read(self._read_fd, 4096)) - {_WAKE_SIGNAL}:
                 self._wake()
 
     def _wake(self) -> None:
@@ -260,8 +265,8 @@ class _Waking:
         One signal is not enough, because it may arrive just before the thread enters a blocking call.
         """
         self._is_awake = False
-        pause = _AGAIN_SOON_SECONDS
+        pause = _FIRST_WAKE_RETRY_SECONDS
         while not self._is_awake:
-            signal.pthread_kill(self._main, _WAKE)
+            signal.pthread_kill(self._main_thread_id, _WAKE_SIGNAL)
             time.sleep(pause)
-            pause = _AGAIN_SECONDS
+            pause = _WAKE_RETRY_SECONDS

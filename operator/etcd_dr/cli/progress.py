@@ -8,7 +8,7 @@ from functools import partial
 from typing import TYPE_CHECKING
 
 from etcd_dr.cli.output import Screen
-from etcd_dr.domain.text import duration, plain, rate, size
+from etcd_dr.domain.text import escape_unprintable, format_duration, format_rate, format_size
 
 if TYPE_CHECKING:
     from etcd_dr.ports.context import EventSink, Level, Progress
@@ -22,7 +22,7 @@ _PHASE_LABELS = {
 """Progress labels for phases whose names are fixed, because metrics and JSON output use them."""
 
 
-class WaitsOnScreen:
+class StoreRetryPrinter:
     """An `EventSink` that prints store retries as readable messages and forwards all other events."""
 
     def __init__(self, events: EventSink, screen: Screen) -> None:
@@ -32,12 +32,12 @@ class WaitsOnScreen:
     def emit(self, event: str, *, level: Level = "info", **fields: str | float | bool | None) -> None:
         if event == "store.waits":
             retry_text = f"retrying in {fields['again_in_seconds']} s"
-            self._screen.line(plain(f"waiting for {fields['store']}: {fields['reason']}; {retry_text}"))
+            self._screen.line(escape_unprintable(f"waiting for {fields['store']}: {fields['reason']}; {retry_text}"))
         else:
             self._events.emit(event, level=level, **fields)
 
 
-def progress_on(screen: Screen, *, monotonic: Callable[[], float], is_quiet: bool) -> Progress:
+def create_progress(screen: Screen, *, monotonic: Callable[[], float], is_quiet: bool) -> Progress:
     """Return the progress reporter that suits the screen."""
     if is_quiet:
         return NoProgress()
@@ -61,22 +61,22 @@ class ProgressLines:
         self._screen = screen
         self._monotonic = monotonic
         self._phase = ""
-        self._begun = 0.0
+        self._started_at = 0.0
         self._done_bytes = 0
 
     def begin(self, phase: str, *, total_bytes: int | None) -> None:  # noqa: ARG002 - required by the Progress protocol
         self._phase = phase
-        self._begun = self._monotonic()
+        self._started_at = self._monotonic()
         self._done_bytes = 0
 
     def advance(self, count_bytes: int) -> None:
         self._done_bytes += count_bytes
 
     def finish(self) -> None:
-        seconds = self._monotonic() - self._begun
-        details = [duration(timedelta(seconds=seconds))]
+        seconds = self._monotonic() - self._started_at
+        details = [format_duration(timedelta(seconds=seconds))]
         if self._done_bytes:
-            details = [f"{size(self._done_bytes)} in {details[0]}", rate(self._done_bytes, seconds)]
+            details = [f"{format_size(self._done_bytes)} in {details[0]}", format_rate(self._done_bytes, seconds)]
         self._screen.line(f"{_PHASE_LABELS.get(self._phase, self._phase)}: {', '.join(filter(None, details))}")
 
 
@@ -97,10 +97,10 @@ class ProgressBar:
             progress.TimeRemainingColumn(compact=True),
         )
         console = Console(file=screen.stream, highlight=False, markup=False, emoji=False)
-        self._make = partial(progress.Progress, console=console, transient=True, refresh_per_second=5)
+        self._create_bar = partial(progress.Progress, console=console, transient=True, refresh_per_second=5)
 
     def begin(self, phase: str, *, total_bytes: int | None) -> None:
-        self._bar = self._make(*self._columns)
+        self._bar = self._create_bar(*self._columns)
         self._task = self._bar.add_task(_PHASE_LABELS.get(phase, phase), total=total_bytes)
         self._bar.start()
 

@@ -6,14 +6,14 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from etcd_dr import __version__
-from etcd_dr.adapters.local_files import PartFiles, make_directory, put_over, translated
-from etcd_dr.adapters.signatures import named_signer
-from etcd_dr.cli.cluster_access import Place, open_place
-from etcd_dr.cli.config import retention_words
-from etcd_dr.cli.output import STYLE_OF, Output, Page, document_text, facts, hint_block
+from etcd_dr.adapters.local_files import AtomicFileSink, make_directory, translate_file_errors, write_atomically
+from etcd_dr.adapters.signatures import signer_for_key
+from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
+from etcd_dr.cli.config import describe_retention
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import STATUS_STYLES, OutputFormat, Page, document_text, hint_block, key_value_table
 from etcd_dr.cli.process import whoami
-from etcd_dr.cli.run import Run
-from etcd_dr.commands import Report
+from etcd_dr.commands import ReportCommand
 from etcd_dr.config.fields import check_time_zone
 from etcd_dr.config.layers import CLUSTER_VARIABLE, STORE_VARIABLE
 from etcd_dr.documents.monthly_report import (
@@ -24,16 +24,16 @@ from etcd_dr.documents.monthly_report import (
     WrittenReportDocument,
 )
 from etcd_dr.domain.readiness.report import Month, MonthlyReport, ReportOrigin, ReportSigner, with_signer
-from etcd_dr.domain.readiness.report_rules import judge_month
-from etcd_dr.domain.signatures import SIGNERS_NAME, principal
+from etcd_dr.domain.readiness.report_rules import build_monthly_report
+from etcd_dr.domain.signatures import ALLOWED_SIGNERS_NAME, principal
 from etcd_dr.errors import Cancelled, EtcdDrError, UsageError
 from etcd_dr.web.monthly_report import render_report
 from etcd_dr.workflows.readiness.report import read_month, write_report
-from etcd_dr.workflows.readiness.terms import report_terms
+from etcd_dr.workflows.readiness.settings import report_settings
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class WrittenReport:
     """A monthly report and the files that it was written to. The HTML page is the last file."""
 
     report: MonthlyReport
@@ -41,17 +41,19 @@ class Written:
     files: tuple[Path, ...]
 
 
-def report(invocation: Run, options: Report) -> int:
-    month = _month(options.month, options.time_zone, invocation)
-    written: list[Written] = []
+def report(invocation: Invocation, options: ReportCommand) -> int:
+    month = _parse_month(options.month, options.time_zone, invocation)
+    written: list[WrittenReport] = []
     failures: list[tuple[str, EtcdDrError]] = []
-    clusters = _clusters(invocation)
+    clusters = _select_clusters(invocation)
     for name in clusters:
-        cluster_invocation = Run(invocation.options.replace(cluster=name), invocation.process)
+        cluster_invocation = Invocation(invocation.options.replace(cluster=name), invocation.process)
         try:
-            with open_place(cluster_invocation) as access:
+            with open_cluster(cluster_invocation) as access:
                 written.append(
-                    _write(cluster_invocation, access, month, options.to.absolute(), overwrite=options.overwrite)
+                    _write_cluster_report(
+                        cluster_invocation, access, month, options.to.absolute(), overwrite=options.overwrite
+                    )
                 )
         except Cancelled:
             raise
@@ -59,11 +61,11 @@ def report(invocation: Run, options: Report) -> int:
             if len(clusters) == 1:
                 raise
             failures.append((name or "", error))
-    _tell_written(invocation, month, options.to, written, failures)
+    _print_report_results(invocation, month, options.to, written, failures)
     return failures[0][1].exit_status if failures else 0
 
 
-def _month(text: str | None, time_zone: str, invocation: Run) -> Month:
+def _parse_month(text: str | None, time_zone: str, invocation: Invocation) -> Month:
     now = invocation.context().clock.now()
     try:
         zone = check_time_zone(time_zone)
@@ -75,7 +77,7 @@ def _month(text: str | None, time_zone: str, invocation: Run) -> Month:
         raise UsageError(str(error), subject="--month") from error
 
 
-def _clusters(invocation: Run) -> list[str | None]:
+def _select_clusters(invocation: Invocation) -> list[str | None]:
     """Return the names of the clusters to report on. A None entry selects the default cluster."""
     if invocation.options.cluster is not None:
         return [name.strip() for name in invocation.options.cluster.split(",") if name.strip()] or [None]
@@ -88,60 +90,66 @@ def _clusters(invocation: Run) -> list[str | None]:
     return [cluster.name for cluster in config.clusters] if config is not None and config.clusters else [None]
 
 
-def _write(invocation: Run, access: Place, month: Month, directory: Path, *, overwrite: bool) -> Written:
+def _write_cluster_report(
+    invocation: Invocation, access: ClusterAccess, month: Month, directory: Path, *, overwrite: bool
+) -> WrittenReport:
     target = access.target
     config = invocation.config()
     is_configured = config is not None and any(cluster.name == access.cluster for cluster in config.clusters)
     month_facts = read_month(access.archive, month)
-    report = judge_month(month_facts, report_terms(target, month_facts, is_described=is_configured))
-    signer = _signer(access)
+    report = build_monthly_report(month_facts, report_settings(target, month_facts, is_configured=is_configured))
+    signer = _report_signer(access)
     origin = ReportOrigin(
-        made_by=whoami(),
+        created_by=whoami(),
         tool_version=__version__,
         store=access.store.url(access.layout.root),
-        retention=retention_words(target.retention) if is_configured else "",
+        retention=describe_retention(target.retention) if is_configured else "",
         signer=signer,
     )
     name = f"etcd-backups-{month}-{access.cluster}"
     bodies = {
-        ".json": document_text(Output.JSON, MonthlyReportDocument.of(report, origin).to_dict()).encode(),
+        ".json": document_text(OutputFormat.JSON, MonthlyReportDocument.of(report, origin).to_dict()).encode(),
         ".html": render_report(report, origin, file=f"{name}.html").encode(),
     }
-    with translated(directory, next_step="Specify another directory with --to."):
+    with translate_file_errors(directory, next_step="Specify another directory with --to."):
         make_directory(directory)
     files = write_report(
         name,
         bodies,
         directory,
         signatures=access.store.signatures if signer else None,
-        sink=PartFiles(),
+        sink=AtomicFileSink(),
         overwrite=overwrite,
     )
     if signer is not None:
-        _name_signer(directory / SIGNERS_NAME, signer)
-    return Written(report, signer, files)
+        _add_allowed_signer(directory / ALLOWED_SIGNERS_NAME, signer)
+    return WrittenReport(report, signer, files)
 
 
-def _signer(access: Place) -> ReportSigner | None:
+def _report_signer(access: ClusterAccess) -> ReportSigner | None:
     """Return the signer for the report, or None if no signing key is configured."""
-    key = access.store.signatures.own_key
+    key = access.store.signatures.public_key
     trust = access.target.trust
     if not key or trust is None or trust.signing_key is None:
         return None
-    return ReportSigner(principal(named_signer(key, trust.signing_key).name), key)
+    return ReportSigner(principal(signer_for_key(key, trust.signing_key).name), key)
 
 
-def _name_signer(path: Path, signer: ReportSigner) -> None:
+def _add_allowed_signer(path: Path, signer: ReportSigner) -> None:
     """Add the signer to the `allowed_signers` file for `ssh-keygen`, keeping the keys of earlier reports."""
-    with translated(path, next_step="Specify another directory with --to."):
+    with translate_file_errors(path, next_step="Specify another directory with --to."):
         before = path.read_text(encoding="utf-8") if path.exists() else ""
         after = with_signer(before, signer)
         if after != before:
-            put_over(path, after.encode())
+            write_atomically(path, after.encode())
 
 
-def _tell_written(
-    invocation: Run, month: Month, directory: Path, written: list[Written], failures: list[tuple[str, EtcdDrError]]
+def _print_report_results(
+    invocation: Invocation,
+    month: Month,
+    directory: Path,
+    written: list[WrittenReport],
+    failures: list[tuple[str, EtcdDrError]],
 ) -> None:
     signer = next((result.signer for result in written if result.signer is not None), None)
     document = ReportRunDocument(
@@ -155,14 +163,17 @@ def _tell_written(
     def page() -> Page:
         yield f"{month.name}, {month.time_zone}"
         for result in written:
-            verdict = (result.report.answer.words, STYLE_OF[result.report.answer])
+            verdict = (result.report.verdict.label, STATUS_STYLES[result.report.verdict])
             page_file = str(directory / result.files[-1].name)
-            yield ["", facts([(result.report.cluster, verdict), ("", result.report.summary), ("", page_file)])]
+            yield [
+                "",
+                key_value_table([(result.report.cluster, verdict), ("", result.report.summary), ("", page_file)]),
+            ]
         for name, error in failures:
             yield [
                 "",
                 f"cannot create the report for {name}: {error}",
-                hint_block(invocation.paste.completed(error.next_step), label="  next: "),
+                hint_block(invocation.hints.complete(error.next_step), label="  next: "),
             ]
         if written and signer is None:
             yield ["", "Not signed, because no signing key is configured. See `etcd-dr docs create-a-report`."]
@@ -170,7 +181,7 @@ def _tell_written(
             yield [
                 "",
                 (
-                    f"Signed by {signer.name}. Each file has a .sig file next to it. Use {SIGNERS_NAME} to verify "
+                    f"Signed by {signer.name}. Each file has a .sig file next to it. Use {ALLOWED_SIGNERS_NAME} to verify "
                     "the signatures."
                 ),
             ]
@@ -179,4 +190,4 @@ def _tell_written(
                 (signer.key, "whole"),
             ]
 
-    invocation.answer(document, page)
+    invocation.print_result(document, page)

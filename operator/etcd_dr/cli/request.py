@@ -8,35 +8,41 @@ from collections.abc import Callable
 from contextlib import closing
 from pathlib import Path
 
-from etcd_dr.cli.output import Page, facts
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Page, key_value_table
 from etcd_dr.cli.process import home_directory
-from etcd_dr.cli.run import Run
-from etcd_dr.commands import RequestDrill, RequestSnapshot
+from etcd_dr.commands import RequestDrillCommand, RequestSnapshotCommand
 from etcd_dr.config.model import NAMESPACE_PATTERN
 from etcd_dr.documents.operator import OperatorRequestDocument
-from etcd_dr.domain.operator.requests import DrillAnswer, Request, RequestKind, RequestOrder, RequestPhase
+from etcd_dr.domain.operator.requests import DrillRequestResult, RequestKind, RequestPhase, RequestResource, RequestSpec
 from etcd_dr.errors import Busy, HistoryExpired, ProofFailed, RequestFailed, ResourceMissing, UsageError
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.operator import RequestApi
 from etcd_dr.wiring import open_request_api
 
-_WATCH_SECONDS = 30
+_WATCH_TIMEOUT_SECONDS = 30
 
 
-def snapshot(invocation: Run, options: RequestSnapshot) -> int:
-    spec = RequestOrder(
-        RequestKind.SNAPSHOT, _cluster(invocation), options.resource.name, note=options.note, wants_pin=options.pin
+def snapshot(invocation: Invocation, options: RequestSnapshotCommand) -> int:
+    spec = RequestSpec(
+        RequestKind.SNAPSHOT,
+        _resolve_cluster_name(invocation),
+        options.resource.name,
+        note=options.note,
+        wants_pin=options.pin,
     )
-    return _ask(invocation, spec, options)
+    return _submit_request(invocation, spec, options)
 
 
-def drill(invocation: Run, options: RequestDrill) -> int:
-    spec = RequestOrder(RequestKind.DRILL, _cluster(invocation), options.resource.name, selector=options.snapshot)
-    return _ask(invocation, spec, options)
+def drill(invocation: Invocation, options: RequestDrillCommand) -> int:
+    spec = RequestSpec(
+        RequestKind.DRILL, _resolve_cluster_name(invocation), options.resource.name, selector=options.snapshot
+    )
+    return _submit_request(invocation, spec, options)
 
 
-def _cluster(invocation: Run) -> str:
+def _resolve_cluster_name(invocation: Invocation) -> str:
     """Return the cluster name from the options or the environment, or else the only configured cluster."""
     name = invocation.options.cluster or invocation.environment.get("ETCD_DR_CLUSTER")
     if name:
@@ -52,7 +58,9 @@ def _cluster(invocation: Run) -> str:
     return names[0]
 
 
-def _ask(invocation: Run, order: RequestOrder, options: RequestSnapshot | RequestDrill) -> int:
+def _submit_request(
+    invocation: Invocation, spec: RequestSpec, options: RequestSnapshotCommand | RequestDrillCommand
+) -> int:
     """Create a request resource, optionally wait for it to finish, and print its status.
 
     Raises RequestFailed if the operator reports a failure.
@@ -66,14 +74,14 @@ def _ask(invocation: Run, order: RequestOrder, options: RequestSnapshot | Reques
     if explicit_path := kubeconfig or invocation.environment.get("KUBECONFIG"):
         file = Path(explicit_path)
     else:
-        file = home_directory(instead="Specify a kubeconfig file with --kubeconfig FILE.") / ".kube" / "config"
+        file = home_directory(next_step="Specify a kubeconfig file with --kubeconfig FILE.") / ".kube" / "config"
     context = invocation.context()
     with closing(
         open_request_api(
             context, holder="etcd-dr request", kubeconfig=file, kube_context=kube_context, namespace=namespace
         )
     ) as api:
-        created = api.create(order)
+        created = api.create(spec)
         invocation.note(f"created {created.kind} {created.name}")
         latest = await_request(
             created,
@@ -85,56 +93,63 @@ def _ask(invocation: Run, order: RequestOrder, options: RequestSnapshot | Reques
             ),
         )
     document = OperatorRequestDocument.of(latest)
-    invocation.answer(document, lambda: _table(document))
+    invocation.print_result(document, lambda: _request_page(document))
 
     kubectl = ["kubectl"]
     for flag, value in (("--kubeconfig", kubeconfig), ("--context", kube_context), ("--namespace", namespace)):
         if value:
             kubectl += [flag, value]
-    return _status(latest, waited=timeout > 0, kubectl=shlex.join(kubectl))
+    return _exit_status(latest, waited=timeout > 0, kubectl=shlex.join(kubectl))
 
 
 def await_request(
-    request: Request, *, api: RequestApi, clock: Clock, seconds: float, on_change: Callable[[Request], object]
-) -> Request:
+    request: RequestResource,
+    *,
+    api: RequestApi,
+    clock: Clock,
+    seconds: float,
+    on_change: Callable[[RequestResource], object],
+) -> RequestResource:
     """Wait for up to `seconds` for the request to finish, and return its latest state.
 
     `on_change` is called for each update. Raises ResourceMissing if the request is deleted, and KubernetesError if an
     API call fails.
     """
     deadline = clock.monotonic() + seconds
-    while not _is_answered(request) and (remaining := deadline - clock.monotonic()) > 0:
+    while not _is_finished(request) and (remaining := deadline - clock.monotonic()) > 0:
         try:
             request = _watch(
-                request, api=api, seconds=max(1, min(_WATCH_SECONDS, round(remaining))), on_change=on_change
+                request, api=api, seconds=max(1, min(_WATCH_TIMEOUT_SECONDS, round(remaining))), on_change=on_change
             )
         except HistoryExpired:
             current = api.get(request)
             if current.uid != request.uid:
-                raise _gone(request) from None
+                raise _deleted_error(request) from None
             request = current
     return request
 
 
-def _watch(request: Request, *, api: RequestApi, seconds: int, on_change: Callable[[Request], object]) -> Request:
+def _watch(
+    request: RequestResource, *, api: RequestApi, seconds: int, on_change: Callable[[RequestResource], object]
+) -> RequestResource:
     with api.watch(request.kind, since=request.version, seconds=seconds) as watch:
         for change in watch.changes:
             if change.request is None or change.request.uid != request.uid:
                 continue
             if change.is_deleted:
-                raise _gone(request)
+                raise _deleted_error(request)
             request = change.request
             on_change(request)
-            if _is_answered(request):
+            if _is_finished(request):
                 break
     return request
 
 
-def _is_answered(request: Request) -> bool:
+def _is_finished(request: RequestResource) -> bool:
     return request.phase is not None and request.phase.is_final
 
 
-def _gone(request: Request) -> ResourceMissing:
+def _deleted_error(request: RequestResource) -> ResourceMissing:
     return ResourceMissing(
         "the request was deleted before it finished",
         subject=f"{request.kind} {request.name}",
@@ -146,7 +161,7 @@ def _gone(request: Request) -> ResourceMissing:
     )
 
 
-def _status(request: Request, *, waited: bool, kubectl: str) -> int:
+def _exit_status(request: RequestResource, *, waited: bool, kubectl: str) -> int:
     """Return the exit status for a request, or raise an error if the request failed or timed out.
 
     `kubectl` is the command prefix for hints, including the flags that select the cluster and namespace.
@@ -155,7 +170,7 @@ def _status(request: Request, *, waited: bool, kubectl: str) -> int:
         raise RequestFailed(
             request.failure.message,
             subject=f"{request.kind} {request.name}",
-            next_step=for_the_pod(request.failure.next_step, request, kubectl),
+            next_step=wrap_in_kubectl_exec(request.failure.next_step, request, kubectl),
             context={"code": request.failure.code, "phase": request.phase.value if request.phase else ""},
         )
     if request.phase is not RequestPhase.COMPLETED:
@@ -171,15 +186,15 @@ def _status(request: Request, *, waited: bool, kubectl: str) -> int:
             )
         return 0
 
-    result = request.answer
-    if isinstance(result, DrillAnswer):
+    result = request.result
+    if isinstance(result, DrillRequestResult):
         passed = result.result == "passed"
     else:
         passed = result is not None and result.proven not in ("no", "damaged")
     return 0 if passed else ProofFailed.exit_status
 
 
-def for_the_pod(next_step: str, request: Request, kubectl: str) -> str:
+def wrap_in_kubectl_exec(next_step: str, request: RequestResource, kubectl: str) -> str:
     """Return the operator's hint with each etcd-dr command wrapped in `kubectl exec`.
 
     The operator's pod has access to the members, the store and the keys.
@@ -192,10 +207,10 @@ def for_the_pod(next_step: str, request: Request, kubectl: str) -> str:
     return hint(*parts)
 
 
-def _table(document: OperatorRequestDocument) -> Page:
+def _request_page(document: OperatorRequestDocument) -> Page:
     """Yield the scalar fields of a request and its result as a single table."""
     rows = document.to_dict()
     if result := document.snapshot or document.drill:
         rows |= result.to_dict()
     scalars = {key: value for key, value in rows.items() if key not in ("snapshot", "drill", "checks")}
-    yield facts((key.replace("_", " "), value) for key, value in scalars.items() if value is not None)
+    yield key_value_table((key.replace("_", " "), value) for key, value in scalars.items() if value is not None)

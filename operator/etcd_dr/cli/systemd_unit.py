@@ -9,16 +9,16 @@ from contextlib import suppress
 from datetime import timedelta
 from pathlib import Path
 
-from etcd_dr.cli.run import Run
+from etcd_dr.cli.invocation import Invocation
 from etcd_dr.config.model import Config
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
-_ENVIRONMENT = "/etc/etcd-dr/environment"
-_TIME_TO_END = timedelta(seconds=10)
+_ENVIRONMENT_FILE = "/etc/etcd-dr/environment"
+_SHUTDOWN_MARGIN = timedelta(seconds=10)
 # The service runs as root because root owns etcd's client keys, but it can write only to the configured directories.
 # Temporary files go to /var/tmp, because /tmp may be a tmpfs that is too small for the database.
-_UNIT = """\
+_UNIT_TEMPLATE = """\
 # Runs the etcd-dr operator on this machine. To install and start the unit, run:
 #   etcd-dr config unit | sudo tee /etc/systemd/system/etcd-dr.service
 #   sudo systemctl daemon-reload; sudo systemctl enable --now etcd-dr; journalctl -fu etcd-dr
@@ -55,7 +55,7 @@ WantedBy=multi-user.target
 """
 
 
-def unit(invocation: Run) -> None:
+def unit(invocation: Invocation) -> None:
     config = invocation.config()
     file = invocation.config_file
     if config is None or file is None:
@@ -67,9 +67,9 @@ def unit(invocation: Run) -> None:
                 "To create a configuration, see `etcd-dr docs getting-started`.",
             ),
         )
-    program = _program()
-    writable_dirs = tuple(_written(config))
-    if owner := _who_may_change(program):
+    program = _executable_path()
+    writable_dirs = tuple(_writable_directories(config))
+    if owner := _find_non_root_owner(program):
         invocation.note(
             hint(
                 f"note: the unit runs as root, but the user {owner} can modify {program}. Install etcd-dr "
@@ -78,25 +78,25 @@ def unit(invocation: Run) -> None:
                 ShellCommand("sudo /opt/etcd-dr/bin/pip install ..."),
             )
         )
-    text = _UNIT.format(
-        program=_quoted(program),
-        file=_quoted(file.absolute()),
-        environment=_ENVIRONMENT,
-        stop_seconds=round((config.operator.shutdown_grace + _TIME_TO_END).total_seconds()),
-        mounts="".join(f"RequiresMountsFor={_quoted(path)}\n" for path in writable_dirs),
-        writable="".join(f"ReadWritePaths={_quoted(path)}\n" for path in writable_dirs),
+    text = _UNIT_TEMPLATE.format(
+        program=_quote_for_systemd(program),
+        file=_quote_for_systemd(file.absolute()),
+        environment=_ENVIRONMENT_FILE,
+        stop_seconds=round((config.operator.shutdown_grace + _SHUTDOWN_MARGIN).total_seconds()),
+        mounts="".join(f"RequiresMountsFor={_quote_for_systemd(path)}\n" for path in writable_dirs),
+        writable="".join(f"ReadWritePaths={_quote_for_systemd(path)}\n" for path in writable_dirs),
     )
-    invocation.answer({"unit": text}, lambda: invocation.screen.write(text))
+    invocation.print_result({"unit": text}, lambda: invocation.screen.write(text))
 
 
-def _written(config: Config) -> Iterator[Path]:
+def _writable_directories(config: Config) -> Iterator[Path]:
     """Yield the directories that the operator writes to, other than its private temporary directory."""
     yield from (store.directory.path for store in config.stores if store.directory is not None)
     if config.scratch_dir is not None:
         yield config.scratch_dir
 
 
-def _program() -> Path:
+def _executable_path() -> Path:
     """Return the absolute path of the running executable.
 
     Symlinks are not resolved, because pipx and uv may move their targets.
@@ -104,7 +104,7 @@ def _program() -> Path:
     return Path(shutil.which(sys.argv[0]) or sys.argv[0]).absolute()
 
 
-def _who_may_change(program: Path) -> str:
+def _find_non_root_owner(program: Path) -> str:
     """Return a non-root owner of the executable or its Python environment, or an empty string if there is none."""
     for path in (program, program.resolve(), Path(sys.prefix)):
         with suppress(OSError, KeyError):
@@ -113,7 +113,7 @@ def _who_may_change(program: Path) -> str:
     return ""
 
 
-def _quoted(path: Path) -> str:
+def _quote_for_systemd(path: Path) -> str:
     """Quote a path and escape its specifiers for use in a unit file. See systemd.syntax(7)."""
     text = str(path).replace("%", "%%")
     if not any(character in text for character in " \t\"'\\$;"):

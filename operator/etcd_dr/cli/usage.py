@@ -10,9 +10,9 @@ from itertools import pairwise
 
 import click
 
+from etcd_dr.command_aliases import OUTPUT_FLAGS, expand_alias
+from etcd_dr.command_parser import Command, Group
 from etcd_dr.errors import UsageError
-from etcd_dr.grammar import Command, Group
-from etcd_dr.habits import OUTPUT_FLAGS, expand_alias
 from etcd_dr.hints import ShellCommand, hint
 
 OPTION_HINTS: Mapping[str, str] = {
@@ -115,17 +115,17 @@ def _unknown_option_hint(flag: str, command: Command, args: Sequence[str]) -> st
     intended = _intended_command(command, args)
     option = intended.find_option(flag)
     if option is not None and not (flag == "-n" and _is_namespace_given_as_limit(option.opts, args)):
-        return f"Specify {flag} after the command name `{intended.words}`."
+        return f"Specify {flag} after the command name `{intended.full_name}`."
     if flag == "-v" and intended.find_option("--verbose"):
         return "For more details, use --verbose."
-    return _command_specific_hint(flag, intended.words) or OPTION_HINTS.get(flag, "")
+    return _command_specific_hint(flag, intended.full_name) or OPTION_HINTS.get(flag, "")
 
 
 def _intended_command(command: Command, args: Sequence[str]) -> Command:
     """Return the subcommand specified in `args`, even if parsing failed at a parent group."""
     for index in range(len(args)):
         if isinstance(command, Group):
-            for word in expand_alias(args[index:], group=command.words)[:2]:
+            for word in expand_alias(args[index:], group=command.full_name)[:2]:
                 if not isinstance(command, Group) or word not in command.subcommands:
                     break
                 command = command.subcommands[word]
@@ -153,7 +153,7 @@ def _value_hint(error: click.UsageError, command: Command, args: Sequence[str]) 
     # click has no class for extra arguments. A group that is also a command reports them as an unknown subcommand.
     if type(error) not in (click.UsageError, click.NoSuchCommand):
         return ""
-    if command.words == "snapshot fetch" and not _value_of(args, "--to"):
+    if command.full_name == "snapshot fetch" and not _value_of(args, "--to"):
         return _TO_FILE
     if _value_of(args, "--endpoints") and ":" in _value_of(args, _value_of(args, "--endpoints")):
         return "Separate the endpoints with commas: --endpoints URL,URL."
@@ -172,7 +172,7 @@ def _output_hint(command: Command, args: Sequence[str]) -> str:
             "To extract single values, filter the JSON output. For example:",
             ShellCommand("etcd-dr snapshot list -o json | jq -r '.snapshots[].id'"),
         )
-    return _DESTINATION_HINTS.get(command.words, "")
+    return _DESTINATION_HINTS.get(command.full_name, "")
 
 
 def _value_of(args: Sequence[str], *flags: str) -> str:

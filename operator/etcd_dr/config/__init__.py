@@ -13,7 +13,7 @@ PODS_VARIABLES = {"statefulset": "ETCD_DR_STATEFULSET"} | {
     key: f"ETCD_DR_PODS_{key.upper()}" for key in ("container", "kubeconfig", "context", "image", "keeper_image")
 }
 """Maps each key of `control_plane.pods` to the environment variable that sets it without a configuration file."""
-NO_FIELDS = frozenset(
+RESERVED_VARIABLES = frozenset(
     (
         *(f"ETCD_DR_{name}" for name in ("CONFIG", "CLUSTER", "STORE", "TOOLS_DIR", "ETCD_DIRS")),
         *PODS_VARIABLES.values(),

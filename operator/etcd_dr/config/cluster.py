@@ -16,13 +16,19 @@ from zoneinfo import ZoneInfo
 from cronsim import CronSim, CronSimError
 from pydantic import AfterValidator, BeforeValidator, Field, field_validator, model_validator
 
-from etcd_dr.config.connections import ControlPlaneSection, EtcdSection, PodsSection, TalosSection, in_brackets
+from etcd_dr.config.connections import (
+    ControlPlaneSection,
+    EtcdSection,
+    PodsSection,
+    TalosSection,
+    suggest_ipv6_brackets,
+)
 from etcd_dr.config.durations import (
     Duration,
     LongDuration,
     PositiveDuration,
-    duration_text,
-    long_duration_text,
+    format_config_duration,
+    format_long_duration,
     parse_duration,
 )
 from etcd_dr.config.fields import ClusterName, CorrectableValue, Count, FilePath, Number, Section, Text, TimeZoneName
@@ -48,12 +54,12 @@ _DAY = timedelta(days=1)
 _TIME_OF_DAY = re.compile(r"([01]?\d|2[0-4]):([0-5]\d)(?::00)?", re.ASCII)
 _USER = re.compile(r"(?!(?:mon|tue|wed|thu|fri|sat|sun)\b)[a-z_][\w-]+", re.IGNORECASE | re.ASCII)
 _GAP_SAMPLE_SLOTS = 200
-_SHORTEST_INTERVAL = timedelta(seconds=1)
-_LONGEST_INTERVAL = timedelta(minutes=2)
-_SHORTEST_KEPT = timedelta(hours=1)
+_MIN_UPLOAD_INTERVAL = timedelta(seconds=1)
+_MAX_UPLOAD_INTERVAL = timedelta(minutes=2)
+_MIN_CHANGE_RETENTION = timedelta(hours=1)
 
 
-def check_cron(text: str) -> str:
+def normalize_cron(text: str) -> str:
     """Normalize a schedule to a five-field cron expression.
 
     Raises ValueError if the schedule is invalid or never matches a date.
@@ -62,14 +68,14 @@ def check_cron(text: str) -> str:
     if zone := _ZONE.fullmatch(expression):
         raise CorrectableValue(f'{text!r} must not include a time zone; use cron: "{zone[2]}" and time_zone: {zone[1]}')
     if every := _EVERY.fullmatch(expression):
-        return _fields_for(text, every[1])
+        return _interval_to_cron(text, every[1])
     if clock := _TIME_OF_DAY.fullmatch(expression):
         raise CorrectableValue(
             f'{text!r} is a time of day, not a cron expression; use "{int(clock[2])} {int(clock[1]) % 24} * * *"'
         )
     fields = CRON_ALIASES.get(f"@{expression.lower().removeprefix('@')}", expression)
     parts = fields.split()
-    if len(parts) == 6 and (extra_field := _sixth_field(parts)):
+    if len(parts) == 6 and (extra_field := _identify_extra_field(parts)):
         field_name, cron_fields = extra_field
         raise CorrectableValue(
             f'{text!r} has an unsupported {field_name} field; use "{" ".join(cron_fields).replace("?", "*")}"'
@@ -94,7 +100,7 @@ def check_cron(text: str) -> str:
     return fields
 
 
-def _sixth_field(parts: list[str]) -> tuple[str, list[str]] | None:
+def _identify_extra_field(parts: list[str]) -> tuple[str, list[str]] | None:
     """Return the name of the extra field in a six-field expression and the other five fields, or None if unclear."""
     if _USER.fullmatch(parts[5]):
         return "user", parts[:5]
@@ -104,7 +110,7 @@ def _sixth_field(parts: list[str]) -> tuple[str, list[str]] | None:
     return ("seconds", parts[1:]) if parts[0] in ("0", "00") else None
 
 
-def _fields_for(text: str, interval: str) -> str:
+def _interval_to_cron(text: str, interval: str) -> str:
     """Convert an interval to a cron expression.
 
     Raises ValueError with a suggested schedule if the interval does not evenly divide an hour or a day.
@@ -133,7 +139,7 @@ def _fields_for(text: str, interval: str) -> str:
     return CRON_ALIASES["@daily"]
 
 
-def _text(value: object) -> object:
+def _reject_number(value: object) -> object:
     if isinstance(value, int | float):
         raise CorrectableValue(
             'a cron expression that contains a comma must be quoted, as in "0,30 * * * *"; otherwise, YAML ends the '
@@ -142,7 +148,7 @@ def _text(value: object) -> object:
     return value
 
 
-Cron = Annotated[str, BeforeValidator(_text), AfterValidator(check_cron)]
+Cron = Annotated[str, BeforeValidator(_reject_number), AfterValidator(normalize_cron)]
 
 
 def shortest_gap(fields: str) -> timedelta:
@@ -177,7 +183,7 @@ class CompanionsSection(Section):
 
     @field_validator("files", "node_files")
     @classmethod
-    def _absolute(cls, paths: tuple[str, ...]) -> tuple[str, ...]:
+    def _require_absolute_paths(cls, paths: tuple[str, ...]) -> tuple[str, ...]:
         for path in paths:
             if not path.startswith("/") or "\0" in path or ".." in path.split("/"):
                 raise ValueError(f"{path!r} is not an absolute path")
@@ -185,7 +191,7 @@ class CompanionsSection(Section):
 
     @field_validator("node_files")
     @classmethod
-    def _exact(cls, paths: tuple[str, ...]) -> tuple[str, ...]:
+    def _reject_patterns(cls, paths: tuple[str, ...]) -> tuple[str, ...]:
         for path in paths:
             if set("*?[") & set(path) or path.endswith("/"):
                 raise ValueError(
@@ -194,7 +200,7 @@ class CompanionsSection(Section):
         return paths
 
     @property
-    def is_asked_for(self) -> bool:
+    def is_enabled(self) -> bool:
         """Whether any companion files are configured."""
         return bool(self.files or self.node_files or self.kubeadm)
 
@@ -218,7 +224,7 @@ class DrillSection(Section):
 
     @model_validator(mode="before")
     @classmethod
-    def _objective_has_moved(cls, settings: object) -> object:
+    def _reject_renamed_key(cls, settings: object) -> object:
         if isinstance(settings, Mapping) and "objective" in settings:
             raise ValueError("drill.objective has been renamed; use clusters[].objectives.rto instead")
         return settings
@@ -270,12 +276,12 @@ class TripwireSection(Section):
     """How long a mass deletion is reported, unless the snapshot is unpinned earlier. The pin does not expire."""
 
     @model_validator(mode="after")
-    def _two_counts_within(self) -> Self:
+    def _check_window(self) -> Self:
         """Check that the window spans at least two key counts, which are needed to detect a decline."""
         if self.within < 2 * self.interval:
             raise ValueError(
-                f"`within` ({duration_text(self.within)}) must be at least twice `interval` "
-                f"({duration_text(self.interval)}) because mass-deletion detection needs two samples"
+                f"`within` ({format_config_duration(self.within)}) must be at least twice `interval` "
+                f"({format_config_duration(self.interval)}) because mass-deletion detection needs two samples"
             )
         return self
 
@@ -291,16 +297,16 @@ class ScheduleSection(Section):
     """Maximum delay added to each run, so that many clusters do not start at the same time."""
 
     @model_validator(mode="after")
-    def _not_later_than_the_next(self) -> Self:
+    def _check_jitter(self) -> Self:
         shortest = shortest_gap(self.cron)
         if self.jitter and self.jitter >= shortest:
             raise ValueError(
-                f"jitter ({duration_text(self.jitter)}) must be shorter than the time between two runs "
-                f"({duration_text(shortest)}), or runs could start out of order"
+                f"jitter ({format_config_duration(self.jitter)}) must be shorter than the time between two runs "
+                f"({format_config_duration(shortest)}), or runs could start out of order"
             )
         return self
 
-    def of_cluster(self, name: str) -> CronSchedule:
+    def for_cluster(self, name: str) -> CronSchedule:
         return CronSchedule(self.cron, self.time_zone, name, self.jitter)
 
 
@@ -351,7 +357,7 @@ class RetentionSection(Section):
 
     @field_validator("keep_within")
     @classmethod
-    def _none_is_off(cls, within: timedelta | None) -> timedelta | None:
+    def _treat_zero_as_unset(cls, within: timedelta | None) -> timedelta | None:
         """Treat a zero duration as unset, as the other rules do, so that it does not delete all older snapshots."""
         return within or None
 
@@ -366,8 +372,8 @@ class RetentionSection(Section):
         interval = shortest_gap(schedule.cron)
         if self.keep_within < interval:
             raise ValueError(
-                f"keep_within ({long_duration_text(self.keep_within)}) is shorter than the snapshot interval "
-                f"({duration_text(interval)}), so only the newest snapshot would be kept; increase keep_within, or use "
+                f"keep_within ({format_long_duration(self.keep_within)}) is shorter than the snapshot interval "
+                f"({format_config_duration(interval)}), so only the newest snapshot would be kept; increase keep_within, or use "
                 "keep_last: 1"
             )
 
@@ -386,15 +392,15 @@ class HealthSection(Section):
 
     @field_validator("http_urls")
     @classmethod
-    def _in_brackets(cls, urls: dict[str, str]) -> dict[str, str]:
+    def _check_ipv6_brackets(cls, urls: dict[str, str]) -> dict[str, str]:
         for url in (*urls, *urls.values()):
-            if corrected := in_brackets(url):
+            if corrected := suggest_ipv6_brackets(url):
                 raise ValueError(f"an IPv6 address must be enclosed in brackets: {corrected}")
         return urls
 
     @field_validator("thresholds")
     @classmethod
-    def _known(cls, values: dict[str, float]) -> dict[str, float]:
+    def _check_thresholds(cls, values: dict[str, float]) -> dict[str, float]:
         if not values:
             return values
         try:
@@ -449,28 +455,28 @@ class ChangesSection(Section):
 
     @field_validator("interval")
     @classmethod
-    def _within_what_etcd_keeps(cls, interval: timedelta) -> timedelta:
+    def _check_interval(cls, interval: timedelta) -> timedelta:
         """Check that the upload interval is within the supported range.
 
         After an operator crashes, its successor must be able to read the missing changes before etcd compacts them. In
         addition, a change log that is not updated within `MAX_ACTIVE_LOG_AGE` is considered stopped.
         """
-        if not _SHORTEST_INTERVAL <= interval <= _LONGEST_INTERVAL:
+        if not _MIN_UPLOAD_INTERVAL <= interval <= _MAX_UPLOAD_INTERVAL:
             raise ValueError(
-                f"the interval must be between {duration_text(_SHORTEST_INTERVAL)} and "
-                f"{duration_text(_LONGEST_INTERVAL)}, not {duration_text(interval)} (Kubernetes compacts etcd's "
+                f"the interval must be between {format_config_duration(_MIN_UPLOAD_INTERVAL)} and "
+                f"{format_config_duration(_MAX_UPLOAD_INTERVAL)}, not {format_config_duration(interval)} (Kubernetes compacts etcd's "
                 "history after five minutes)"
             )
         return interval
 
     @field_validator("keep")
     @classmethod
-    def _long_enough(cls, keep: timedelta) -> timedelta:
+    def _check_retention(cls, keep: timedelta) -> timedelta:
         """Reject a very short retention. A value such as 0s, intended as "forever", would delete all changes."""
-        if keep < _SHORTEST_KEPT:
+        if keep < _MIN_CHANGE_RETENTION:
             raise CorrectableValue(
-                f"{long_duration_text(keep)} is shorter than the minimum retention of "
-                f"{long_duration_text(_SHORTEST_KEPT)}; older changes are deleted, so use a large value such as "
+                f"{format_long_duration(keep)} is shorter than the minimum retention of "
+                f"{format_long_duration(_MIN_CHANGE_RETENTION)}; older changes are deleted, so use a large value such as "
                 "3650d for long-term retention"
             )
         return keep
@@ -513,10 +519,10 @@ class ClusterSection(Section):
     @property
     def pods(self) -> PodsSection | None:
         """The StatefulSet settings, or None if the cluster does not run in a StatefulSet."""
-        return self.control_plane.in_pods if self.control_plane is not None else None
+        return self.control_plane.active_pods if self.control_plane is not None else None
 
     @model_validator(mode="after")
-    def _reachable(self) -> Self:
+    def _check_sections(self) -> Self:
         if self.pods is not None and self.talos is not None:
             raise ValueError("talos cannot be combined with the pods platform; remove control_plane or talos")
         if self.etcd is not None and not self.etcd.endpoints and self.pods is None:
@@ -536,14 +542,14 @@ class ClusterSection(Section):
                 "maintenance (upkeep) requires a connection to the members; specify etcd or talos, or remove upkeep"
             )
         if self.changes.enabled:
-            self._can_record()
+            self._check_change_log()
         if (self.companions.node_files or self.companions.kubeadm) and self.control_plane is None:
             raise ValueError(
                 "companions.node_files and companions.kubeadm require node access; configure control_plane"
             )
         return self
 
-    def _can_record(self) -> None:
+    def _check_change_log(self) -> None:
         if self.watch is not None:
             raise ValueError(
                 "the change log cannot be used with external backups because it requires snapshots taken by "

@@ -12,10 +12,10 @@ from pydantic import Field, field_validator, model_validator
 
 from etcd_dr.config.durations import PositiveDuration
 from etcd_dr.config.fields import CorrectableValue, FilePath, Section
-from etcd_dr.domain.nodes.platforms import DrivenPlatform
+from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
 
 
-def _words(value: object) -> object:
+def _split_list(value: object) -> object:
     """Split a string on whitespace, commas and semicolons. Other values are returned unchanged."""
     if not isinstance(value, str) or not value.strip():
         return value
@@ -49,7 +49,7 @@ class EtcdSection(Section):
     request_timeout: PositiveDuration = timedelta(seconds=5)
     """Timeout for a single short request."""
 
-    _split = field_validator("endpoints", mode="before")(_words)
+    _split = field_validator("endpoints", mode="before")(_split_list)
 
     @model_validator(mode="after")
     def _check(self) -> Self:
@@ -64,14 +64,14 @@ class EtcdSection(Section):
         return self
 
     @property
-    def trusts_anyone(self) -> bool:
+    def skips_tls_verification(self) -> bool:
         """Whether certificate verification is disabled for a connection that may use TLS."""
         is_plain = self.endpoints and not any(endpoint.startswith("https:") for endpoint in self.endpoints)
         return self.insecure_skip_tls_verify and not is_plain
 
 
 def _check_endpoint(endpoint: str) -> None:
-    if corrected := in_brackets(endpoint):
+    if corrected := suggest_ipv6_brackets(endpoint):
         raise ValueError(f"invalid endpoint {endpoint!r}: an IPv6 address must be enclosed in brackets: {corrected}")
     try:
         parts = urlsplit(endpoint)
@@ -81,10 +81,10 @@ def _check_endpoint(endpoint: str) -> None:
     if "@" in parts.netloc:
         raise ValueError("an endpoint must not contain credentials; use username and password_file")
     if parts.scheme not in ("http", "https") or not parts.hostname or port is None or parts.path not in ("", "/"):
-        raise ValueError(f"invalid endpoint {endpoint!r}; use {_as_meant(endpoint)}")
+        raise ValueError(f"invalid endpoint {endpoint!r}; use {_suggest_endpoint(endpoint)}")
 
 
-def _as_meant(endpoint: str) -> str:
+def _suggest_endpoint(endpoint: str) -> str:
     """Suggest a complete URL for an invalid endpoint, using etcd's default client port if necessary."""
     scheme, _, netloc = endpoint.rpartition("://")
     host, colon, port = netloc.partition("/")[0].partition(":")
@@ -93,7 +93,7 @@ def _as_meant(endpoint: str) -> str:
     return f"{'http' if scheme == 'http' else 'https'}://{host}:{port or 2379}"
 
 
-def in_brackets(url: str) -> str:
+def suggest_ipv6_brackets(url: str) -> str:
     """Return the URL with brackets around its IPv6 address, or an empty string if no brackets are missing.
 
     The last group is treated as the port if the rest is a valid address. Use the result only as a suggestion, because
@@ -139,7 +139,7 @@ class TalosSection(Section):
     """Store each node's machine configuration as a companion file. Requires os:admin. By default, `snapshot save` does
     so if it has that role and encryption is enabled, and the operator does not."""
 
-    _split = field_validator("nodes", mode="before")(_words)
+    _split = field_validator("nodes", mode="before")(_split_list)
 
 
 class NodeSection(Section):
@@ -152,7 +152,7 @@ class NodeSection(Section):
 
     @field_validator("address")
     @classmethod
-    def _plain(cls, text: str | None) -> str | None:
+    def _normalize_address(cls, text: str | None) -> str | None:
         """Reject a port and strip IPv6 brackets, because ssh expects a bare address."""
         if text is not None and (match := re.fullmatch(r"([^:]+|\[.+\]):(\d+)", text)):
             raise CorrectableValue(
@@ -205,7 +205,7 @@ class StaticPodSection(Section):
 
     @field_validator("manifest", "writers")
     @classmethod
-    def _in_the_directory(cls, value: str | tuple[str, ...]) -> str | tuple[str, ...]:
+    def _check_file_names(cls, value: str | tuple[str, ...]) -> str | tuple[str, ...]:
         for name in (value,) if isinstance(value, str) else value:
             if not name or "/" in name or name.startswith((".", "-")):
                 raise ValueError(f"{name!r} must be the name of a file in manifests_dir")
@@ -254,7 +254,7 @@ class PodsSection(Section):
 
     @field_validator("statefulset")
     @classmethod
-    def _named(cls, text: str) -> str:
+    def _check_statefulset_name(cls, text: str) -> str:
         if not re.fullmatch(r"([a-z0-9][a-z0-9-]{0,62}/)?[a-z0-9][a-z0-9.-]{0,62}", text):
             raise ValueError(
                 f"{text!r} must have the form NAMESPACE/NAME; to list the StatefulSets, run `kubectl get "
@@ -272,7 +272,7 @@ class EtcdInPods(EtcdSection):
 class ControlPlaneSection(Section):
     """The nodes that run the cluster's etcd members. etcd-dr uses these settings during a recovery."""
 
-    platform: DrivenPlatform
+    platform: ConfigurablePlatform
     """How the nodes run etcd."""
     nodes: tuple[NodeSection, ...] = ()
     """The nodes, in the order in which to process them. Optional for `local`. The `pods` platform uses the pods of the
@@ -287,7 +287,7 @@ class ControlPlaneSection(Section):
 
     @field_validator("platform", mode="before")
     @classmethod
-    def _by_another_name(cls, value: object) -> object:
+    def _resolve_platform_alias(cls, value: object) -> object:
         return "static-pod" if value in ("kubeadm", "static_pod") else value
 
     @model_validator(mode="after")
@@ -306,6 +306,6 @@ class ControlPlaneSection(Section):
         return self
 
     @property
-    def in_pods(self) -> PodsSection | None:
+    def active_pods(self) -> PodsSection | None:
         """The StatefulSet settings, or None if the platform is not `pods`."""
         return self.pods if self.platform == "pods" else None

@@ -18,20 +18,22 @@ _UNITS = {
     timedelta(days=1): "d day",
     timedelta(weeks=1): "w week",
 }
-_LENGTHS = {word: length for length, words in _UNITS.items() for word in words.split()}
-_IN_FULL = {"second": "s", "minute": "m", "hr": "h"} | {word: word[0] for word in ("sec", "min", "hour", "day", "week")}
+_UNIT_DURATIONS = {word: length for length, words in _UNITS.items() for word in words.split()}
+_UNIT_ABBREVIATIONS = {"second": "s", "minute": "m", "hr": "h"} | {
+    word: word[0] for word in ("sec", "min", "hour", "day", "week")
+}
 """Maps spelled-out time units to the abbreviations that error messages suggest."""
 _MONTH = timedelta(days=30)
 _YEAR = timedelta(days=365)
-_CALENDAR = {
+_CALENDAR_UNITS = {
     **dict.fromkeys(("M", "mo", "mon", "mons", "month", "months"), _MONTH),
     **dict.fromkeys(("y", "yr", "yrs", "year", "years"), _YEAR),
 }
-_PART = re.compile(r"(\d+(?:\.\d+)?)([A-Za-z]+)", re.ASCII)
-_WHOLE = re.compile(r"(?:\d+(?:\.\d+)?[A-Za-z]+)+", re.ASCII)
-_MOST_MONTHS = 120
+_DURATION_PART = re.compile(r"(\d+(?:\.\d+)?)([A-Za-z]+)", re.ASCII)
+_DURATION = re.compile(r"(?:\d+(?:\.\d+)?[A-Za-z]+)+", re.ASCII)
+_MAX_PLAUSIBLE_MONTHS = 120
 """The largest `m` value that could plausibly mean months of retention. Larger values are accepted as minutes."""
-_ISO = re.compile(
+_ISO_DURATION = re.compile(
     r"P(?=.)(?:([\d.]+)W)?(?:([\d.]+)D)?(?:T(?=.)(?:([\d.]+)H)?(?:([\d.]+)M)?(?:([\d.]+)S)?)?", re.ASCII | re.IGNORECASE
 )
 
@@ -41,15 +43,15 @@ def parse_duration(text: str) -> timedelta:
 
     Raises ValueError if the text is invalid, has no unit, or uses months or years.
     """
-    parts = _parts(text)
+    parts = _split_duration(text)
     try:
-        if any(unit in _CALENDAR for _, unit in parts):
+        if any(unit in _CALENDAR_UNITS for _, unit in parts):
             minutes = f" or {parts[0][0]}min" if parts[0][1] == "M" and len(parts) == 1 else ""
             raise CorrectableValue(
                 f"invalid duration {text[:40]!r}: months and years are not supported because their length varies; "
-                f"use {_in_days(parts)}{minutes}"
+                f"use {_format_in_days(parts)}{minutes}"
             )
-        return sum((float(count) * _LENGTHS[unit] for count, unit in parts), timedelta(0))
+        return sum((float(count) * _UNIT_DURATIONS[unit] for count, unit in parts), timedelta(0))
     except OverflowError as error:
         raise ValueError(f"the duration {text[:40]!r} is too long") from error
 
@@ -60,10 +62,10 @@ def parse_long_duration(text: str) -> timedelta:
     Minutes are unambiguous if they are written as `min`, follow a larger unit (`1h30m`) or precede seconds (`5m30s`).
     """
     duration = parse_duration(text)
-    (count, unit), *rest = _parts(text)
-    if unit == "m" and 0 < float(count) <= _MOST_MONTHS and not (rest and rest[0][1] in ("s", "ms")):
+    (count, unit), *rest = _split_duration(text)
+    if unit == "m" and 0 < float(count) <= _MAX_PLAUSIBLE_MONTHS and not (rest and rest[0][1] in ("s", "ms")):
         tail = "".join(number + word for number, word in rest)
-        months = _in_days([(count, "M"), *rest])
+        months = _format_in_days([(count, "M"), *rest])
         raise CorrectableValue(
             f"ambiguous duration {text[:40]!r}: the unit 'm' means months in restic but minutes in etcd-dr; use "
             f"{months} or {count}min{tail}"
@@ -71,31 +73,33 @@ def parse_long_duration(text: str) -> timedelta:
     return duration
 
 
-def _parts(text: str) -> list[tuple[str, str]]:
+def _split_duration(text: str) -> list[tuple[str, str]]:
     compact = re.sub(r"\band\b|[\s,]", "", text)
-    if iso := _ISO.fullmatch(compact):
+    if iso := _ISO_DURATION.fullmatch(compact):
         compact = "".join(
             f"{count}{unit}" for count, unit in zip(iso.groups(), ("w", "d", "h", "min", "s"), strict=True) if count
         )
-    parts = [(count, unit if unit == "M" else unit.lower()) for count, unit in _PART.findall(compact)]
-    if _WHOLE.fullmatch(compact) and any(
-        unit not in _LENGTHS and unit.removesuffix("s") in _IN_FULL for _, unit in parts
+    parts = [(count, unit if unit == "M" else unit.lower()) for count, unit in _DURATION_PART.findall(compact)]
+    if _DURATION.fullmatch(compact) and any(
+        unit not in _UNIT_DURATIONS and unit.removesuffix("s") in _UNIT_ABBREVIATIONS for _, unit in parts
     ):
-        short = "".join(f"{count}{_IN_FULL.get(unit.removesuffix('s'), unit)}" for count, unit in parts)
+        short = "".join(f"{count}{_UNIT_ABBREVIATIONS.get(unit.removesuffix('s'), unit)}" for count, unit in parts)
         raise CorrectableValue(f"invalid duration {text[:40]!r}; use {short}")
-    if not _WHOLE.fullmatch(compact) or any(unit not in _LENGTHS and unit not in _CALENDAR for _, unit in parts):
+    if not _DURATION.fullmatch(compact) or any(
+        unit not in _UNIT_DURATIONS and unit not in _CALENDAR_UNITS for _, unit in parts
+    ):
         raise CorrectableValue(f"invalid duration {text[:40]!r}; use a value such as 30s, 5m, 1h30m or 7d")
     return parts
 
 
-def _in_days(parts: list[tuple[str, str]]) -> str:
+def _format_in_days(parts: list[tuple[str, str]]) -> str:
     """Format a duration that has months or years in days. If it includes years, `m` is interpreted as months."""
-    has_years = any(_CALENDAR.get(unit) == _YEAR for _, unit in parts)
-    lengths = {**_LENGTHS, **_CALENDAR, **({"m": _MONTH} if has_years else {})}
-    return duration_text(sum((float(count) * lengths[unit] for count, unit in parts), timedelta(0)))
+    has_years = any(_CALENDAR_UNITS.get(unit) == _YEAR for _, unit in parts)
+    lengths = {**_UNIT_DURATIONS, **_CALENDAR_UNITS, **({"m": _MONTH} if has_years else {})}
+    return format_config_duration(sum((float(count) * lengths[unit] for count, unit in parts), timedelta(0)))
 
 
-def duration_text(duration: timedelta) -> str:
+def format_config_duration(duration: timedelta) -> str:
     """Format a duration with millisecond precision in the largest possible units, such as `1h30m`."""
     rest = round(duration.total_seconds() * 1000)
     parts = []
@@ -106,9 +110,9 @@ def duration_text(duration: timedelta) -> str:
     return "".join(parts) or "0s"
 
 
-def long_duration_text(duration: timedelta) -> str:
+def format_long_duration(duration: timedelta) -> str:
     """Format a duration so that `parse_long_duration` accepts it, for example `5min` instead of `5m`."""
-    text = duration_text(duration)
+    text = format_config_duration(duration)
     return f"{text}in" if text.endswith("m") and text[:-1].isdigit() else text
 
 
@@ -126,19 +130,19 @@ def _coerce_long(value: object) -> object:
     return parse_long_duration(value) if isinstance(value, str) else _coerce(value)
 
 
-Duration = Annotated[timedelta, BeforeValidator(_coerce), PlainSerializer(duration_text, return_type=str)]
+Duration = Annotated[timedelta, BeforeValidator(_coerce), PlainSerializer(format_config_duration, return_type=str)]
 
 
-def _positive(value: timedelta) -> timedelta:
+def _require_positive(value: timedelta) -> timedelta:
     if value <= timedelta(0):
         raise ValueError("must be longer than 0s")
     return value
 
 
-PositiveDuration = Annotated[Duration, AfterValidator(_positive)]
+PositiveDuration = Annotated[Duration, AfterValidator(_require_positive)]
 LongDuration = Annotated[
     timedelta,
     BeforeValidator(_coerce_long),
-    PlainSerializer(long_duration_text, return_type=str),
+    PlainSerializer(format_long_duration, return_type=str),
 ]
 """A duration that is typically days or longer. Values such as `6m` are rejected because they could mean months."""

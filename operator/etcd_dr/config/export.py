@@ -10,7 +10,7 @@ from pydantic import BaseModel
 from etcd_dr.config.model import Config
 from etcd_dr.config.target import Target
 from etcd_dr.domain.signatures import Signer
-from etcd_dr.domain.yaml_text import yaml_text
+from etcd_dr.domain.yaml_text import dump_yaml
 from etcd_dr.errors import ConfigError
 
 _CLUSTER_SECTIONS = (
@@ -27,8 +27,8 @@ _CLUSTER_SECTIONS = (
     "companions",
     "watch",
 )
-_MADE_HERE = (".scratch_dir", ".state_dir")
-_NOT_SECRET_NOR_INPUT = (
+_CREATED_ON_DEMAND = (".scratch_dir", ".state_dir")
+_NOT_REQUIRED_BY_KIT = (
     "scratch_dir",
     "state_dir",
     "store.directory.path",
@@ -37,16 +37,16 @@ _NOT_SECRET_NOR_INPUT = (
 )
 
 
-def shareable_yaml(target: Target, *, cluster: str, signers: Sequence[Signer] = ()) -> str:
+def export_cluster_yaml(target: Target, *, cluster: str, signers: Sequence[Signer] = ()) -> str:
     """Return an etcd-dr.yaml that describes only this cluster, for a break-glass kit.
 
     The public keys of `signers` are inlined, and the signing key is omitted. Raises ConfigError if no store or cluster
     connection is configured.
     """
-    store = target.need_store()
+    store = target.require_store()
     sections = {name: getattr(target, name) for name in _CLUSTER_SECTIONS}
     cluster_entry: dict[str, object] = {"name": cluster, "store": store.name}
-    cluster_entry |= {name: settings for name, section in sections.items() if (settings := _said(section))}
+    cluster_entry |= {name: settings for name, section in sections.items() if (settings := _dump_non_defaults(section))}
     if target.etcd is None and "talos" not in cluster_entry and target.server is None:
         raise ConfigError(
             "cannot create a break-glass kit because no connection to the cluster is configured",
@@ -55,17 +55,19 @@ def shareable_yaml(target: Target, *, cluster: str, signers: Sequence[Signer] = 
     stores = [section for section in (store, target.watched_store) if section is not None]
     document: dict[str, object] = {
         "clusters": [cluster_entry],
-        "stores": [{"name": section.name, **_said(section)} for section in stores],
+        "stores": [{"name": section.name, **_dump_non_defaults(section)} for section in stores],
     }
     document |= {
-        name: settings for name in ("encryption", "compression", "tools") if (settings := _said(getattr(target, name)))
+        name: settings
+        for name in ("encryption", "compression", "tools")
+        if (settings := _dump_non_defaults(getattr(target, name)))
     }
     if signers:
         document["trust"] = {"signers": [signer.line for signer in signers]}
-    return yaml_text(document)
+    return dump_yaml(document)
 
 
-def named_files(target: Target) -> tuple[tuple[str, Path], ...]:
+def list_kit_prerequisites(target: Target) -> tuple[tuple[str, Path], ...]:
     """Return the configuration key and path of each file that the user of a break-glass kit must provide."""
     sections = {
         name: getattr(target, name)
@@ -73,29 +75,29 @@ def named_files(target: Target) -> tuple[tuple[str, Path], ...]:
     }
     files: list[tuple[str, Path]] = []
     for name, section in sections.items():
-        files.extend(_paths(section, name))
-    return tuple((key, path) for key, path in files if key not in _NOT_SECRET_NOR_INPUT)
+        files.extend(_walk_paths(section, name))
+    return tuple((key, path) for key, path in files if key not in _NOT_REQUIRED_BY_KIT)
 
 
-def files_in(config: Config) -> Iterator[tuple[str, Path]]:
+def list_required_paths(config: Config) -> Iterator[tuple[str, Path]]:
     """Yield the configuration key and path of each file or directory that must already exist."""
-    for key, path in _paths(config, ""):
-        if key not in _MADE_HERE:
+    for key, path in _walk_paths(config, ""):
+        if key not in _CREATED_ON_DEMAND:
             yield key.removeprefix("."), path
 
 
-def _said(section: BaseModel | None) -> dict[str, object]:
+def _dump_non_defaults(section: BaseModel | None) -> dict[str, object]:
     return section.model_dump(mode="json", exclude_defaults=True) if section is not None else {}
 
 
-def _paths(value: object, key: str) -> Iterator[tuple[str, Path]]:
+def _walk_paths(value: object, key: str) -> Iterator[tuple[str, Path]]:
     match value:
         case Path():
             yield key, value
         case BaseModel():
             for name in type(value).model_fields:
-                yield from _paths(getattr(value, name), f"{key}.{name}")
+                yield from _walk_paths(getattr(value, name), f"{key}.{name}")
         case tuple() | list():
             for item in value:
                 name = getattr(item, "name", "") if isinstance(item, BaseModel) else ""
-                yield from _paths(item, f"{key}.{name}" if name else key)
+                yield from _walk_paths(item, f"{key}.{name}" if name else key)

@@ -31,16 +31,16 @@ from pydantic import (
 )
 
 from etcd_dr.domain.layout import is_cluster_name
-from etcd_dr.domain.text import host_and_port
-from etcd_dr.domain.validation_messages import mistakes
+from etcd_dr.domain.text import join_host_port
+from etcd_dr.domain.validation_messages import describe_validation_errors
 
-_NO_PATH = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})|^[a-z]+://")
-DIRECTORY = "directory"
+_VARIABLE_OR_URL = re.compile(r"\$(\{\w+\}|\(\w+\)|[A-Z_]{2,})|^[a-z]+://")
+CONFIG_DIRECTORY = "directory"
 Count = Annotated[int, Field(ge=0)]
 _SIZE = re.compile(r"(\d+(?:\.\d+)?) ?([KMG])i?B?", re.IGNORECASE | re.ASCII)
-_BETWEEN = re.compile(r"[,;\n]|:(?=/(?!/))")
+_LIST_SEPARATOR = re.compile(r"[,;\n]|:(?=/(?!/))")
 """Matches list separators in an environment variable, as in `/opt/a,/opt/b` or `/opt/a:/opt/b`."""
-STRAY = " \t\r\n\v\f\u00a0\u200b\ufeff\"'`\u2018\u2019\u201c\u201d\u201e"
+STRAY_CHARACTERS = " \t\r\n\v\f\u00a0\u200b\ufeff\"'`\u2018\u2019\u201c\u201d\u201e"
 """Whitespace and quotes that Windows line endings, environment files or copy and paste leave around a value."""
 
 
@@ -48,7 +48,7 @@ class CorrectableValue(ValueError):
     """An invalid value. The message shows what to write instead."""
 
 
-def _cluster_name(text: str) -> str:
+def _check_cluster_name(text: str) -> str:
     if not is_cluster_name(text):
         raise ValueError(
             "a cluster name must consist of 1 to 63 lowercase letters, digits, '.', '_' or '-', and must start and "
@@ -77,48 +77,48 @@ def check_time_zone(text: str) -> str:
     return text
 
 
-class FromEnvironment(str):
+class EnvironmentString(str):
     """A string from an environment variable. As a relative path, it always refers to the working directory."""
 
     __slots__ = ()
 
 
-def _file(value: object, info: ValidationInfo) -> object:
+def _parse_path(value: object, info: ValidationInfo) -> object:
     """Parse a path, using the configuration file's directory from `info.context` to resolve relative paths."""
     if not isinstance(value, str):
         return value
-    is_from_file = not isinstance(value, FromEnvironment)
+    is_from_file = not isinstance(value, EnvironmentString)
     value = value.strip()
     if not value or "\0" in value:
         raise ValueError("must be a file path")
-    if info.context is not None and _NO_PATH.search(value):
+    if info.context is not None and _VARIABLE_OR_URL.search(value):
         raise CorrectableValue("must be a literal file path; variables are not expanded and URLs are not supported")
     try:
         path = Path(value).expanduser()
     except RuntimeError as error:
         raise ValueError("cannot expand ~ in the path: unknown home directory") from error
-    directory = (info.context or {}).get(DIRECTORY)
+    directory = (info.context or {}).get(CONFIG_DIRECTORY)
     if directory is None or path.is_absolute() or not is_from_file:
         return path
     config_relative_path = directory / path
     return path if path.exists() and not config_relative_path.exists() else config_relative_path
 
 
-def _prefix(text: str) -> str:
+def _normalize_prefix(text: str) -> str:
     parts = text.strip("/").split("/")
     if text.strip("/") and any(part in ("", ".", "..") for part in parts):
         raise ValueError("must not contain empty, '.' or '..' path segments")
     return text.strip("/")
 
 
-def _number(value: object) -> object:
+def _reject_boolean(value: object) -> object:
     if isinstance(value, bool):
         # pydantic does not convert a TypeError to a validation error.
         raise ValueError("must be a number; YAML reads yes, no, on and off as booleans")  # noqa: TRY004
     return value
 
 
-def _text(value: object) -> object:
+def _require_string(value: object) -> object:
     if isinstance(value, bool | int | float):
         raise ValueError(  # noqa: TRY004 - pydantic does not convert a TypeError to a validation error.
             "must be a string; quote the value, because YAML reads it as a number or a boolean"
@@ -126,7 +126,7 @@ def _text(value: object) -> object:
     return value
 
 
-def _listen_address(value: object) -> object:
+def _normalize_listen_address(value: object) -> object:
     """Normalize a listen address to `host:port`.
 
     The wildcard forms `:9379` and `*:9379` become `[::]:9379`, which listens on both IPv4 and IPv6.
@@ -139,18 +139,18 @@ def _listen_address(value: object) -> object:
             f'invalid listen address; use 127.0.0.1:{example}, or "[::]:{example}" to listen on all interfaces'
         )
     host = host.strip("[]")
-    return host_and_port("::" if host in ("", "*") else host, port)
+    return join_host_port("::" if host in ("", "*") else host, port)
 
 
-ListenAddress = Annotated[str, BeforeValidator(_listen_address)]
-Text = Annotated[str, BeforeValidator(_text)]
+ListenAddress = Annotated[str, BeforeValidator(_normalize_listen_address)]
+Text = Annotated[str, BeforeValidator(_require_string)]
 """A string inside a mapping or list. `Section` applies the same check to its direct fields."""
-Number = Annotated[float, BeforeValidator(_number)]
+Number = Annotated[float, BeforeValidator(_reject_boolean)]
 """A number inside a mapping or list. `Section` applies the same check to its direct fields."""
-ClusterName = Annotated[str, AfterValidator(_cluster_name)]
+ClusterName = Annotated[str, AfterValidator(_check_cluster_name)]
 TimeZoneName = Annotated[str, AfterValidator(check_time_zone)]
-Prefix = Annotated[str, AfterValidator(_prefix)]
-FilePath = Annotated[Path, BeforeValidator(_file)]
+Prefix = Annotated[str, AfterValidator(_normalize_prefix)]
+FilePath = Annotated[Path, BeforeValidator(_parse_path)]
 
 
 class Section(BaseModel):
@@ -163,35 +163,35 @@ class Section(BaseModel):
 
     @field_validator("*", mode="before")
     @classmethod
-    def _as_meant(cls, value: object, info: ValidationInfo) -> object:
+    def _normalize_value(cls, value: object, info: ValidationInfo) -> object:
         """Expand shorthand forms, and reject values that YAML parsed as the wrong type.
 
         The validators of a subclass run first, so they can split a string into a list.
         """
-        kinds = kinds_of(cast("Hashable", cls.model_fields[info.field_name or ""].annotation))
+        kinds = accepted_types(cast("Hashable", cls.model_fields[info.field_name or ""].annotation))
         if value is None:
             return {} if NoneType not in kinds and any(map(_is_section, kinds)) else None
         if isinstance(value, list) and len(value) == 1 and not kinds & {tuple, dict}:
             value = value[0]  # Accept a one-element list in place of a single value.
         if isinstance(value, bool | int | float):
             if kinds <= {str, NoneType} and info.field_name not in ("cron", "listen"):
-                return _text(value)
-            return _number(value) if kinds & {int, float} and bool not in kinds else value
+                return _require_string(value)
+            return _reject_boolean(value) if kinds & {int, float} and bool not in kinds else value
         if isinstance(value, str) and "bytes" in (info.field_name or "") and (size := _SIZE.fullmatch(value.strip())):
             count = int(float(size[1]) * 1024 ** " KMG".index(size[2].upper()))
             raise CorrectableValue(f"must be an integer number of bytes; use {count}")
         if tuple not in kinds or not isinstance(value, str | Mapping):
             return value
         if isinstance(value, Mapping) and "name" not in value:
-            return _named(value, cls.model_fields[info.field_name or ""].annotation)
-        return _listed(value)
+            return _to_named_entries(value, cls.model_fields[info.field_name or ""].annotation)
+        return _to_tuple(value)
 
 
 def _is_section(kind: object) -> bool:
     return isinstance(kind, type) and issubclass(kind, Section)
 
 
-def _named(value: Mapping[object, object], annotation: object) -> object:
+def _to_named_entries(value: Mapping[object, object], annotation: object) -> object:
     """Convert a mapping keyed by name, such as `clusters: {prod: {...}}`, to a tuple of named entries.
 
     If a key is also a field name, the nested keys resolve the ambiguity. `stores: {s3: {bucket: ...}}` is one unnamed
@@ -208,30 +208,30 @@ def _named(value: Mapping[object, object], annotation: object) -> object:
     return tuple({"name": name, **cast("Mapping[str, object]", entry)} for name, entry in value.items())
 
 
-def _listed(value: str | Mapping[object, object]) -> tuple[object, ...]:
-    if isinstance(value, FromEnvironment):
-        return tuple(FromEnvironment(part.strip()) for part in _BETWEEN.split(value) if part.strip())
+def _to_tuple(value: str | Mapping[object, object]) -> tuple[object, ...]:
+    if isinstance(value, EnvironmentString):
+        return tuple(EnvironmentString(part.strip()) for part in _LIST_SEPARATOR.split(value) if part.strip())
     return (value,) if value else ()
 
 
 @cache
-def kinds_of(annotation: Hashable) -> frozenset[object]:
+def accepted_types(annotation: Hashable) -> frozenset[object]:
     """Return the types that an annotation accepts, with unions flattened and type arguments removed."""
     origin = get_origin(annotation)
     if origin is Annotated:
-        return kinds_of(get_args(annotation)[0])
+        return accepted_types(get_args(annotation)[0])
     if origin in (Union, UnionType):
-        return frozenset().union(*map(kinds_of, get_args(annotation)))
+        return frozenset().union(*map(accepted_types, get_args(annotation)))
     return frozenset({origin or annotation})
 
 
-def complaints(error: ValidationError) -> Iterator[str]:
+def format_field_errors(error: ValidationError) -> Iterator[str]:
     """Yield the key path and message of each validation error. Values are omitted because they may be secrets."""
-    for key_path, message in mistakes(error):
+    for key_path, message in describe_validation_errors(error):
         yield f"{key_path}: {message}" if key_path else message
 
 
-class KindSection(Section):
+class StoreTypeSection(Section):
     """Base class for the settings of a store type.
 
     `url_example` must start with the URL scheme of the store type.
@@ -245,17 +245,17 @@ class KindSection(Section):
         raise NotImplementedError
 
     @classmethod
-    def respelled(cls, scheme: str, rest: str) -> str:  # noqa: ARG003 - Used by subclasses.
+    def suggest_url(cls, scheme: str, rest: str) -> str:  # noqa: ARG003 - Used by subclasses.
         """Convert another tool's URL to the etcd-dr format, or return an empty string if it is not recognized."""
         return ""
 
-    def pasteable(self, url: str, *, is_said: bool) -> str:  # noqa: ARG002 - Used by subclasses.
+    def url_with_settings(self, url: str, *, include_all: bool) -> str:  # noqa: ARG002 - Used by subclasses.
         """Add the settings that are needed to reach the store to a URL.
 
         If `include_all` is true, all other specified settings are added too.
         """
         return url
 
-    def answering_within(self, limit: timedelta) -> Self:  # noqa: ARG002 - Used by subclasses.
+    def with_max_timeout(self, limit: timedelta) -> Self:  # noqa: ARG002 - Used by subclasses.
         """Return settings whose timeout for listings and small objects is at most `limit`."""
         return self

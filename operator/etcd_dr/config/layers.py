@@ -39,50 +39,50 @@ from etcd_dr.config.connections import (
     TalosSection,
 )
 from etcd_dr.config.durations import parse_duration
-from etcd_dr.config.fields import STRAY, complaints
+from etcd_dr.config.fields import STRAY_CHARACTERS, format_field_errors
 from etcd_dr.config.helm_values import has_aws_credentials
 from etcd_dr.config.model import Config, EncryptionSection, TrustSection
-from etcd_dr.config.stores import StoreSection, read_store
-from etcd_dr.config.target import Discovery, Target
+from etcd_dr.config.stores import StoreSection, resolve_store
+from etcd_dr.config.target import SrvDiscovery, Target
 from etcd_dr.domain.layout import is_cluster_name
 from etcd_dr.domain.nodes.discovery import node_name
 from etcd_dr.domain.signatures import Signer
-from etcd_dr.domain.text import for_count
+from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import ConfigError, StoreMisconfigured, UsageError
 from etcd_dr.hints import ShellCommand, hint
 
 STORE_VARIABLE = "ETCD_DR_STORE"
 CLUSTER_VARIABLE = "ETCD_DR_CLUSTER"
 TALOS_VARIABLE = "TALOSCONFIG"
-_LONGEST_TIMEOUT = timedelta(days=1)
-_TRUTH = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
+_MAX_TIMEOUT = timedelta(days=1)
+_BOOLEANS = {"1": True, "t": True, "true": True, "0": False, "f": False, "false": False}
 
 _Section = TypeVar("_Section", bound=BaseModel)
-Said = Mapping[str, Any]
+SpecifiedOptions = Mapping[str, Any]
 """The command-line options that the user specified, keyed by option name."""
 Layer = Mapping[str, Any]
 """The connection settings from one source, keyed by the names that flags and etcdctl's variables share."""
 ETCDCTL_FIELDS = ("endpoints", "cacert", "cert", "key", "insecure_skip_tls_verify", "dial_timeout", "command_timeout")
 DISCOVERY_FIELDS = ("discovery_srv", "discovery_srv_name", "insecure_discovery")
 _SECTION_KEYS = ("cacert", "cert", "key", "insecure_skip_tls_verify", "dial_timeout", "username", "password_file")
-_UNKNOWN = re.compile(
+_UNSUPPORTED_VARIABLE = re.compile(
     "ETCDCTL_(?!(ENDPOINTS|CACERT|CERT|KEY|USER|PASSWORD|INSECURE_SKIP_TLS_VERIFY|DISCOVERY_SRV|DISCOVERY_SRV_NAME|"
     "INSECURE_DISCOVERY|API|DEBUG|HEX|WRITE_OUT|.*_TIMEOUT|KEEPALIVE_.*)$).+"
 )
 """Matches unsupported etcdctl variables that could affect which cluster is contacted."""
-_TALOS = {"talosconfig": "config_file", "context": "context", "nodes": "nodes"}
+_TALOS_OPTIONS = {"talosconfig": "config_file", "context": "context", "nodes": "nodes"}
 """Maps each Talos command-line option to its key in `TalosSection`."""
-_PODS = {"statefulset": "statefulset", "pods_kubeconfig": "kubeconfig", "pods_context": "context"}
+_PODS_OPTIONS = {"statefulset": "statefulset", "pods_kubeconfig": "kubeconfig", "pods_context": "context"}
 
 
-def resolve_target(config: Config | None, options: Said, environment: Mapping[str, str]) -> Target:
+def resolve_target(config: Config | None, options: SpecifiedOptions, environment: Mapping[str, str]) -> Target:
     """Return the settings of the cluster that a command operates on.
 
     `config` is None if there is no configuration file. Raises UsageError for invalid flags, and ConfigError for other
     invalid settings.
     """
-    flags = _flags(options)
-    name = options.get("cluster") or environment.get(CLUSTER_VARIABLE, "").strip(STRAY) or None
+    flags = _parse_flags(options)
+    name = options.get("cluster") or environment.get(CLUSTER_VARIABLE, "").strip(STRAY_CHARACTERS) or None
     if name is not None and not is_cluster_name(name):
         raise UsageError(
             "a cluster name must consist of 1 to 63 lowercase letters, digits, '.', '_' or '-', and must start and "
@@ -90,33 +90,33 @@ def resolve_target(config: Config | None, options: Said, environment: Mapping[st
             subject="--cluster" if options.get("cluster") else CLUSTER_VARIABLE,
         )
 
-    talos = {key: options[option] for option, key in _TALOS.items() if option in options}
+    talos = {key: options[option] for option, key in _TALOS_OPTIONS.items() if option in options}
     pods = {} if talos else _read_pods_variables(environment)
-    pods |= {key: options[option] for option, key in _PODS.items() if option in options}
+    pods |= {key: options[option] for option, key in _PODS_OPTIONS.items() if option in options}
 
     target = Target(name=name)
     if config is not None:
         is_self_contained = bool("store" in options or "endpoints" in flags or flags.get("discovery_srv") or talos)
         if "statefulset" in pods:
-            target = _from_file_by_set(config, name, pods["statefulset"])
+            target = _select_cluster_by_statefulset(config, name, pods["statefulset"])
         else:
-            target = _from_file(config, name, may_be_unknown=is_self_contained)
+            target = _select_cluster(config, name, may_be_unknown=is_self_contained)
     if pods:
         target = _with_pods(target, pods, options)
 
     if target.etcd is None and target.talos is None and not talos:
-        target = _from_etcdctl(target, flags, environment)
+        target = _with_etcdctl_settings(target, flags, environment)
     else:
         by_command_line = bool(talos or flags.get("endpoints") or "statefulset" in pods)
-        target = _beside_etcdctl(target, flags, environment, by_command_line=by_command_line)
+        target = _with_flag_overrides(target, flags, environment, by_command_line=by_command_line)
 
-    talosconfig = environment.get(TALOS_VARIABLE, "").strip(STRAY)
+    talosconfig = environment.get(TALOS_VARIABLE, "").strip(STRAY_CHARACTERS)
     if not (target.etcd or target.discovery or target.talos or talos) and talosconfig:
         # Like etcdctl's variables, TALOSCONFIG applies only if no connection is configured.
         talos = {"config_file": talosconfig}
     if talos or target.talos is not None:
         target = _with_talos(target, talos, flags)
-    target = target.replace(etcd_notes=(*target.etcd_notes, *_trust_notes(target, flags)))
+    target = target.replace(etcd_notes=(*target.etcd_notes, *_tls_warnings(target, flags)))
 
     target = _with_store(target, config, options, environment)
     if target.store is not None and target.store.note:
@@ -128,15 +128,15 @@ def resolve_target(config: Config | None, options: Said, environment: Mapping[st
 
 def resolve_all(config: Config) -> tuple[Target, ...]:
     """Return a target for each configured cluster."""
-    return tuple(_of_cluster(config, cluster) for cluster in config.clusters)
+    return tuple(_build_cluster_target(config, cluster) for cluster in config.clusters)
 
 
 def _read_pods_variables(environment: Mapping[str, str]) -> dict[str, str]:
-    values = {key: environment.get(variable, "").strip(STRAY) for key, variable in PODS_VARIABLES.items()}
+    values = {key: environment.get(variable, "").strip(STRAY_CHARACTERS) for key, variable in PODS_VARIABLES.items()}
     return {key: value for key, value in values.items() if value}
 
 
-def _from_file(config: Config, name: str | None, *, may_be_unknown: bool) -> Target:
+def _select_cluster(config: Config, name: str | None, *, may_be_unknown: bool) -> Target:
     """Return the target for the named cluster, or for the only cluster if `name` is None.
 
     If no cluster matches, the target has only the global settings. This is allowed if `may_be_unknown` is true or the
@@ -150,7 +150,7 @@ def _from_file(config: Config, name: str | None, *, may_be_unknown: bool) -> Tar
         )
     for cluster in config.clusters:
         if name in (None, cluster.name):
-            return _of_cluster(config, cluster)
+            return _build_cluster_target(config, cluster)
     if names and not may_be_unknown:
         raise UsageError(
             f"no such cluster in the configuration (configured clusters: {', '.join(names)})",
@@ -158,10 +158,10 @@ def _from_file(config: Config, name: str | None, *, may_be_unknown: bool) -> Tar
             next_step=f"Select a configured cluster, for example with --cluster {names[0]}, or specify another file "
             "with --config.",
         )
-    return _settings(config, name=name, store=config.stores[0] if len(config.stores) == 1 else None)
+    return _build_base_target(config, name=name, store=config.stores[0] if len(config.stores) == 1 else None)
 
 
-def _from_file_by_set(config: Config, name: str | None, statefulset: str) -> Target:
+def _select_cluster_by_statefulset(config: Config, name: str | None, statefulset: str) -> Target:
     """Return the target for the named cluster, or else for the cluster that uses the StatefulSet.
 
     If no cluster matches, the target has only the global settings.
@@ -172,7 +172,7 @@ def _from_file_by_set(config: Config, name: str | None, statefulset: str) -> Tar
         if cluster.pods is not None and cluster.pods.statefulset == statefulset
     ]
     if name is not None or matching_names:
-        return _from_file(config, name or matching_names[0], may_be_unknown=True)
+        return _select_cluster(config, name or matching_names[0], may_be_unknown=True)
     names = ", ".join(cluster.name for cluster in config.clusters)
     notes = [
         (
@@ -180,13 +180,15 @@ def _from_file_by_set(config: Config, name: str | None, statefulset: str) -> Tar
             f"{statefulset}. To select a configured cluster, add --cluster NAME."
         )
     ]
-    target = _settings(config, name=None, store=config.stores[0] if len(config.stores) == 1 else None)
+    target = _build_base_target(config, name=None, store=config.stores[0] if len(config.stores) == 1 else None)
     return target.replace(notes=tuple(notes) if names else ())
 
 
-def _of_cluster(config: Config, cluster: ClusterSection) -> Target:
-    target = _settings(config, name=cluster.name, store=config.store_of(cluster)).replace(**_shared_with(cluster))
-    target = _in_pods(target)
+def _build_cluster_target(config: Config, cluster: ClusterSection) -> Target:
+    target = _build_base_target(config, name=cluster.name, store=config.store_of(cluster)).replace(
+        **_shared_fields(cluster)
+    )
+    target = _attach_statefulset(target)
     if cluster.watch is None:
         return target
     drill = cluster.drill
@@ -195,12 +197,12 @@ def _of_cluster(config: Config, cluster: ClusterSection) -> Target:
     return target.replace(watched_store=config.store(cluster.watch.store), drill=drill)
 
 
-def _settings(config: Config, *, name: str | None, store: StoreSection | None) -> Target:
-    target = Target(name=name, store=store, upload_grace=config.operator.upload_grace, **_shared_with(config))
+def _build_base_target(config: Config, *, name: str | None, store: StoreSection | None) -> Target:
+    target = Target(name=name, store=store, upload_grace=config.operator.upload_grace, **_shared_fields(config))
     return target.replace(chart_secrets=config.chart_secrets)
 
 
-def _shared_with(section: Config | ClusterSection) -> dict[str, Any]:
+def _shared_fields(section: Config | ClusterSection) -> dict[str, Any]:
     """Return the section's values for the `Target` fields that have the same names.
 
     To pass on a new configuration section, add a field with its name to `Target`.
@@ -209,14 +211,14 @@ def _shared_with(section: Config | ClusterSection) -> dict[str, Any]:
     return {name: getattr(section, name) for name in type(section).model_fields if name in names}
 
 
-def _with_pods(target: Target, pods: Layer, options: Said) -> Target:
+def _with_pods(target: Target, pods: Layer, options: SpecifiedOptions) -> Target:
     """Apply the StatefulSet settings from flags and environment variables.
 
     Raises UsageError or ConfigError if the settings are invalid or conflict with the configured platform.
     """
     control_plane = target.control_plane
-    flags = [f"--{option.replace('_', '-')}" for option in _PODS if option in options]
-    configured = control_plane.in_pods if control_plane is not None else None
+    flags = [f"--{option.replace('_', '-')}" for option in _PODS_OPTIONS if option in options]
+    configured = control_plane.active_pods if control_plane is not None else None
     settings = {**(configured.model_dump(exclude_unset=True) if configured is not None else {}), **pods}
     if "statefulset" not in settings:
         if flags:
@@ -231,7 +233,7 @@ def _with_pods(target: Target, pods: Layer, options: Said) -> Target:
     error_template = error_type(
         "", subject="--statefulset" if "statefulset" in options else PODS_VARIABLES["statefulset"]
     )
-    if options.keys() & _TALOS.keys():
+    if options.keys() & _TALOS_OPTIONS.keys():
         raise UsageError(
             "--talosconfig, --context and --nodes apply only to Talos, but this etcd cluster runs in a StatefulSet",
             next_step="To specify a kubeconfig and its context, use --pods-kubeconfig FILE and --pods-context NAME.",
@@ -248,51 +250,53 @@ def _with_pods(target: Target, pods: Layer, options: Said) -> Target:
             subject=error_template.subject,
             next_step=f"Specify either {error_template.subject} or the cluster name, not both.",
         )
-    return _in_pods(
+    return _attach_statefulset(
         target.replace(
-            control_plane=ControlPlaneSection(platform="pods", pods=_section(PodsSection, settings, error_template))
+            control_plane=ControlPlaneSection(
+                platform="pods", pods=_validate_section(PodsSection, settings, error_template)
+            )
         )
     )
 
 
-def _in_pods(target: Target) -> Target:
+def _attach_statefulset(target: Target) -> Target:
     """Attach the StatefulSet to the etcd connection settings if the cluster runs in a StatefulSet."""
-    if target.control_plane is None or (pods := target.control_plane.in_pods) is None:
+    if target.control_plane is None or (pods := target.control_plane.active_pods) is None:
         return target
     settings = target.etcd.model_dump(exclude_unset=True) if target.etcd is not None else {}
     return target.replace(etcd=EtcdInPods(**settings, pods=pods))
 
 
-def _timeout(text: str) -> timedelta:
+def _parse_timeout(text: str) -> timedelta:
     timeout = parse_duration(text)
-    if not timedelta(0) < timeout <= _LONGEST_TIMEOUT:
+    if not timedelta(0) < timeout <= _MAX_TIMEOUT:
         raise ValueError(f"invalid timeout {text[:40]!r}; use a value such as 500ms, 5s or 1m30s")
     return timeout
 
 
-def _truth(text: object) -> bool:
+def _parse_bool(text: object) -> bool:
     """Parse a boolean like Go's `strconv.ParseBool`, or raise ValueError."""
-    if str(text).lower() not in _TRUTH:
+    if str(text).lower() not in _BOOLEANS:
         raise ValueError(f"invalid boolean {str(text)[:40]!r}; use true or false")
-    return _TRUTH[str(text).lower()]
+    return _BOOLEANS[str(text).lower()]
 
 
 _PARSERS: Mapping[str, Callable[[Any], object]] = {
-    "insecure_skip_tls_verify": lambda text: _truth(text) or None,
-    "insecure_discovery": _truth,
-    "dial_timeout": _timeout,
-    "command_timeout": _timeout,
+    "insecure_skip_tls_verify": lambda text: _parse_bool(text) or None,
+    "insecure_discovery": _parse_bool,
+    "dial_timeout": _parse_timeout,
+    "command_timeout": _parse_timeout,
 }
 
 
-def _flags(options: Said) -> Layer:
+def _parse_flags(options: SpecifiedOptions) -> Layer:
     """Return the etcd connection settings from the command line, or raise UsageError if a flag is invalid."""
     layer = {}
     if "password_file" in options:
         layer["password_file"] = options["password_file"]
     for name in (*DISCOVERY_FIELDS, *ETCDCTL_FIELDS):
         if name in options:
-            layer[name] = _parsed(name, options[name], UsageError, f"--{name.replace('_', '-')}")
+            layer[name] = _parse_setting(name, options[name], UsageError, f"--{name.replace('_', '-')}")
     if "user" in options:
         layer["username"], separator, _ = options["user"].partition(":")
         if separator:
@@ -304,7 +308,7 @@ def _flags(options: Said) -> Layer:
     return layer
 
 
-def _variables(environment: Mapping[str, str]) -> Layer:
+def _read_etcdctl_variables(environment: Mapping[str, str]) -> Layer:
     """Return the connection settings from etcdctl's environment variables.
 
     Raises ConfigError if the variables are invalid or conflict with each other.
@@ -321,7 +325,7 @@ def _variables(environment: Mapping[str, str]) -> Layer:
             subject="ETCDCTL_PASSWORD",
             next_step="Either set ETCDCTL_USER=name:password, or set ETCDCTL_USER=name and ETCDCTL_PASSWORD.",
         )
-    layer = {name: _variable(name, environment) for name in (*ETCDCTL_FIELDS, *DISCOVERY_FIELDS)}
+    layer = {name: _read_etcdctl_variable(name, environment) for name in (*ETCDCTL_FIELDS, *DISCOVERY_FIELDS)}
     layer["username"] = user or None
     if separator:
         layer["password"] = password
@@ -330,23 +334,23 @@ def _variables(environment: Mapping[str, str]) -> Layer:
     return {name: value for name, value in layer.items() if value is not None}
 
 
-def _variable(name: str, environment: Mapping[str, str]) -> Any:
+def _read_etcdctl_variable(name: str, environment: Mapping[str, str]) -> Any:
     """Return the parsed value of the etcdctl variable for an option, or None if it is unset or empty."""
     variable = f"ETCDCTL_{name.upper()}"
-    text = environment.get(variable, "").strip(STRAY)
-    return _parsed(name, text, ConfigError, variable) if text else None
+    text = environment.get(variable, "").strip(STRAY_CHARACTERS)
+    return _parse_setting(name, text, ConfigError, variable) if text else None
 
 
-def _parsed(name: str, text: Any, error_type: type[ConfigError | UsageError], source: str) -> Any:
+def _parse_setting(name: str, text: Any, error_type: type[ConfigError | UsageError], source: str) -> Any:
     try:
         return _PARSERS.get(name, str)(text)
     except ValueError as error:
         raise error_type(str(error), subject=source) from error
 
 
-def _from_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]) -> Target:
+def _with_etcdctl_settings(target: Target, flags: Layer, environment: Mapping[str, str]) -> Target:
     """Configure the connection from flags and etcdctl's variables. Each flag overrides the matching variable."""
-    variables = _variables(environment)
+    variables = _read_etcdctl_variables(environment)
     settings = {**variables, **flags}
     user = variables.get("username")
     if "password_file" in flags or (user and settings["username"] != user) or (flags and not settings.get("username")):
@@ -360,20 +364,22 @@ def _from_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]) 
     inherited = [name for name in (*ETCDCTL_FIELDS, "username") if name in variables and name not in flags]
     if flags.get("endpoints") and variables.get("endpoints", flags["endpoints"]) != flags["endpoints"] and inherited:
         notes.append(
-            f"--endpoints overrides ETCDCTL_ENDPOINTS, but these environment variables still apply: {_names(inherited)}"
+            f"--endpoints overrides ETCDCTL_ENDPOINTS, but these environment variables still apply: {_format_variable_names(inherited)}"
         )
-    if unknown := [name for name in sorted(environment) if _UNKNOWN.fullmatch(name)]:
+    if unknown := [name for name in sorted(environment) if _UNSUPPORTED_VARIABLE.fullmatch(name)]:
         notes.append(
             "ignoring "
-            f"{for_count(len(unknown), 'an unsupported environment variable', 'unsupported environment variables')}: "
+            f"{singular_or_plural(len(unknown), 'an unsupported environment variable', 'unsupported environment variables')}: "
             f"{', '.join(unknown)}"
         )
     return _with_etcd(target, settings, error_template).replace(
-        etcd_notes=tuple(notes), discovery=_discovery(settings, flags)
+        etcd_notes=tuple(notes), discovery=_resolve_discovery(settings, flags)
     )
 
 
-def _beside_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str], *, by_command_line: bool) -> Target:
+def _with_flag_overrides(
+    target: Target, flags: Layer, environment: Mapping[str, str], *, by_command_line: bool
+) -> Target:
     """Apply the flags to the configured connection, ignoring etcdctl's variables.
 
     Adds notes about the ignored variables and about settings that may belong to another cluster.
@@ -384,7 +390,7 @@ def _beside_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]
 
     notes = []
     user = environment.get("ETCDCTL_USER", "").partition(":")[0]
-    ignored = [name for name in ETCDCTL_FIELDS if not _counts_anyway(name, environment, etcd)]
+    ignored = [name for name in ETCDCTL_FIELDS if not _is_unset_or_redundant(name, environment, etcd)]
     if user and (etcd is None or user != etcd.username):
         ignored.append("username")
     if not flags.get("discovery_srv") and environment.get("ETCDCTL_DISCOVERY_SRV"):
@@ -394,7 +400,9 @@ def _beside_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]
         route = "through Talos"
         if etcd is not None:
             route = f"at {', '.join(etcd.endpoints)}" if etcd.endpoints else "through the StatefulSet"
-        notes.append(f"connecting to the cluster {route}; ignoring {_names(ignored)} because {source} takes precedence")
+        notes.append(
+            f"connecting to the cluster {route}; ignoring {_format_variable_names(ignored)} because {source} takes precedence"
+        )
     if (
         configured is not None
         and configured.endpoints
@@ -407,13 +415,13 @@ def _beside_etcdctl(target: Target, flags: Layer, environment: Mapping[str, str]
                 "--endpoints overrides all configured endpoints, but these settings from the configuration still "
                 f"apply: {', '.join(inherited)}"
             )
-    return target.replace(etcd_notes=tuple(notes), discovery=_discovery(flags, flags))
+    return target.replace(etcd_notes=tuple(notes), discovery=_resolve_discovery(flags, flags))
 
 
-def _counts_anyway(name: str, environment: Mapping[str, str], etcd: EtcdSection | None) -> bool:
+def _is_unset_or_redundant(name: str, environment: Mapping[str, str], etcd: EtcdSection | None) -> bool:
     """Return whether the etcdctl variable for an option is unset or agrees with the effective settings."""
     try:
-        value = _variable(name, environment)
+        value = _read_etcdctl_variable(name, environment)
     except ConfigError:
         return False  # The variable is unused, so an invalid value is not an error.
     if not value or etcd is None:
@@ -424,16 +432,16 @@ def _counts_anyway(name: str, environment: Mapping[str, str], etcd: EtcdSection 
     return addresses <= {endpoint.rpartition("://")[2].rstrip("/") for endpoint in etcd.endpoints}
 
 
-def _names(names: Iterable[str]) -> str:
+def _format_variable_names(names: Iterable[str]) -> str:
     return ", ".join("ETCDCTL_USER" if name == "username" else f"ETCDCTL_{name.upper()}" for name in names)
 
 
-def _discovery(layer: Layer, flags: Layer) -> Discovery | None:
+def _resolve_discovery(layer: Layer, flags: Layer) -> SrvDiscovery | None:
     """Return the DNS discovery settings, or None if no domain is set or --endpoints overrides it."""
     if "endpoints" in flags or not layer.get("discovery_srv"):
         return None
     allows_insecure = layer.get("insecure_discovery") is not False
-    return Discovery(layer["discovery_srv"], layer.get("discovery_srv_name", ""), allows_insecure)
+    return SrvDiscovery(layer["discovery_srv"], layer.get("discovery_srv_name", ""), allows_insecure)
 
 
 def _with_etcd(target: Target, layer: Layer, error_template: ConfigError | UsageError) -> Target:
@@ -444,13 +452,13 @@ def _with_etcd(target: Target, layer: Layer, error_template: ConfigError | Usage
     if not layer:
         return target
     if "command_timeout" in layer or "dial_timeout" in layer:
-        target = target.replace(health=_patient(target.health, "timeout", layer))
+        target = target.replace(health=_with_timeout(target.health, "timeout", layer))
     settings = target.etcd.model_dump(exclude_unset=True) if target.etcd is not None else {}
     settings |= {name: layer[name] for name in _SECTION_KEYS if name in layer}
     if "endpoints" in layer:
         uses_tls = any(settings.get(name) for name in ("cacert", "cert", "insecure_skip_tls_verify"))
         scheme = "https" if uses_tls else "http"
-        parts = filter(None, (part.strip(STRAY) for part in layer["endpoints"].split(",")))
+        parts = filter(None, (part.strip(STRAY_CHARACTERS) for part in layer["endpoints"].split(",")))
         urls = [text if "://" in text else f"{scheme}://{text}" for text in parts]
         settings["endpoints"] = tuple(dict.fromkeys(urls))
     if "endpoints" not in settings and target.etcd is None:
@@ -464,8 +472,8 @@ def _with_etcd(target: Target, layer: Layer, error_template: ConfigError | Usage
             "--password-file is for etcd authentication and requires --user NAME. To decrypt snapshots, specify an "
             "age identity with --identity FILE."
         )
-    etcd = _patient(_section(EtcdSection, settings, error_template, next_step), "request_timeout", layer)
-    return _in_pods(target.replace(etcd=etcd, password=layer.get("password", target.password)))
+    etcd = _with_timeout(_validate_section(EtcdSection, settings, error_template, next_step), "request_timeout", layer)
+    return _attach_statefulset(target.replace(etcd=etcd, password=layer.get("password", target.password)))
 
 
 def _with_talos(target: Target, overrides: Mapping[str, object], flags: Layer) -> Target:
@@ -473,23 +481,26 @@ def _with_talos(target: Target, overrides: Mapping[str, object], flags: Layer) -
     talos = target.talos
     if talos is None or overrides:
         configured = talos.model_dump(exclude_unset=True) if talos is not None else {}
-        talos = _section(TalosSection, {**configured, **overrides}, UsageError("", subject="the command line"))
-    return target.replace(talos=_patient(talos, "request_timeout", flags))
+        talos = _validate_section(TalosSection, {**configured, **overrides}, UsageError("", subject="the command line"))
+    return target.replace(talos=_with_timeout(talos, "request_timeout", flags))
 
 
-def _section(
-    kind: type[_Section], keys: Mapping[str, object], error_template: ConfigError | UsageError, next_step: str = ""
+def _validate_section(
+    section_type: type[_Section],
+    settings: Mapping[str, object],
+    error_template: ConfigError | UsageError,
+    next_step: str = "",
 ) -> _Section:
     try:
-        return kind.model_validate(keys)
+        return section_type.model_validate(settings)
     except ValidationError as error:
-        details = "; ".join(complaints(error))
+        details = "; ".join(format_field_errors(error))
         raise type(error_template)(
             f"invalid settings: {details}", subject=error_template.subject, next_step=next_step
         ) from error
 
 
-def _patient(section: _Section, key: str, layer: Layer) -> _Section:
+def _with_timeout(section: _Section, key: str, layer: Layer) -> _Section:
     """Return the section with its timeout field `key` updated from the layer.
 
     The new timeout is at least the dial timeout, because a request may have to connect first.
@@ -500,9 +511,9 @@ def _patient(section: _Section, key: str, layer: Layer) -> _Section:
     return section.model_copy(update={key: max(timeout, layer.get("dial_timeout", timedelta(0)))})
 
 
-def _trust_notes(target: Target, flags: Layer) -> Iterator[str]:
+def _tls_warnings(target: Target, flags: Layer) -> Iterator[str]:
     """Yield a warning if TLS verification is disabled, or if the flag that disables it has no effect."""
-    if target.etcd is not None and target.etcd.trusts_anyone:
+    if target.etcd is not None and target.etcd.skips_tls_verification:
         if target.etcd.username is None:
             yield "TLS certificate verification is disabled, so any server can impersonate a member"
         else:
@@ -516,25 +527,27 @@ def _trust_notes(target: Target, flags: Layer) -> Iterator[str]:
         )
 
 
-def _with_store(target: Target, config: Config | None, options: Said, environment: Mapping[str, str]) -> Target:
+def _with_store(
+    target: Target, config: Config | None, options: SpecifiedOptions, environment: Mapping[str, str]
+) -> Target:
     """Select the store from --store or `ETCD_DR_STORE`, if either is set."""
     variable = environment.get(STORE_VARIABLE, "")
     text = options.get("store")
     source = "--store"
     if text is None:
-        if not variable.strip(STRAY):
+        if not variable.strip(STRAY_CHARACTERS):
             return target
         text = variable
         source = STORE_VARIABLE
     try:
-        resolved = read_store(text, known=config.stores if config is not None else ())
+        resolved = resolve_store(text, configured_stores=config.stores if config is not None else ())
     except ValueError as error:
         error_type = UsageError if source == "--store" else ConfigError
         raise error_type(str(error), subject=source) from error
-    ambiguity_error = StoreMisconfigured(resolved.doubt, subject=f"{source} {text}", next_step=resolved.next_step)
+    ambiguity_error = StoreMisconfigured(resolved.ambiguity, subject=f"{source} {text}", next_step=resolved.next_step)
     return target.replace(
         store=resolved.section,
-        store_doubt=ambiguity_error if resolved.doubt else None,
+        store_doubt=ambiguity_error if resolved.ambiguity else None,
         folder_of=resolved.folder_of,
         notes=(*target.notes, *([f"{source}: {resolved.note}"] if resolved.note else [])),
     )
@@ -551,7 +564,7 @@ def _with_credentials_check(target: Target, config: Config | None, environment: 
     return target.replace(store_doubt=secrets.missing_store_credentials())
 
 
-def _with_ssh(target: Target, options: Said) -> Target:
+def _with_ssh(target: Target, options: SpecifiedOptions) -> Target:
     """Return the target with the --ssh-* flags, which override the configured nodes. Raises UsageError."""
     if not options.keys() & {"ssh_node", "ssh_user", "ssh_option"}:
         return target
@@ -567,11 +580,11 @@ def _with_ssh(target: Target, options: Said) -> Target:
         settings["user"] = options["ssh_user"]
     # ssh uses the first value of an option, so the flags come first.
     settings["options"] = (*options.get("ssh_option", ()), *settings.get("options", ()))
-    ssh = _section(SshSection, settings, UsageError("", subject="--ssh-user"))
+    ssh = _validate_section(SshSection, settings, UsageError("", subject="--ssh-user"))
     nodes = _parse_ssh_nodes(options.get("ssh_node", ()))
     if control_plane is None:
         return target.replace(ssh=ssh, ssh_nodes=nodes)
-    named = tuple(node if node.name else _named_like(node, control_plane.nodes) for node in nodes)
+    named = tuple(node if node.name else _resolve_unnamed_node(node, control_plane.nodes) for node in nodes)
     return target.replace(
         control_plane=control_plane.model_copy(update={"ssh": ssh, "nodes": named or control_plane.nodes})
     )
@@ -580,7 +593,9 @@ def _with_ssh(target: Target, options: Said) -> Target:
 def _parse_ssh_nodes(values: Iterable[str]) -> tuple[NodeSection, ...]:
     """Return the nodes of --ssh-node [NAME=]ADDRESS. A name that is not specified is empty. Raises UsageError."""
     nodes: list[NodeSection] = []
-    for text in (part.strip(STRAY) for value in values for part in value.split(",") if part.strip(STRAY)):
+    for text in (
+        part.strip(STRAY_CHARACTERS) for value in values for part in value.split(",") if part.strip(STRAY_CHARACTERS)
+    ):
         name, _, address = text.rpartition("=")
         try:
             node = NodeSection(name=name or "unnamed", address=address)
@@ -601,28 +616,28 @@ def _parse_ssh_nodes(values: Iterable[str]) -> tuple[NodeSection, ...]:
     return tuple(nodes)
 
 
-def _named_like(node: NodeSection, configured: Iterable[NodeSection]) -> NodeSection:
+def _resolve_unnamed_node(node: NodeSection, configured: Iterable[NodeSection]) -> NodeSection:
     """Return the configured node with this address or name, or else the node named after its address."""
     default = node.model_copy(update={"name": node_name(node.address or "")})
     return next((other for other in configured if node.address in (other.address, other.name)), default)
 
 
-def _with_keys(target: Target, options: Said) -> Target:
+def _with_keys(target: Target, options: SpecifiedOptions) -> Target:
     """Apply the encryption and signing options from the command line."""
     if options.keys() & {"recipient", "recipients_file", "identity", "no_encryption"}:
-        target = target.replace(encryption=_encryption_with(target.encryption, options))
+        target = target.replace(encryption=_override_encryption(target.encryption, options))
     if options.keys() & {"signer", "signing_key"}:
-        target = target.replace(trust=(target.trust or TrustSection()).model_copy(update=_trust(options)))
+        target = target.replace(trust=(target.trust or TrustSection()).model_copy(update=_trust_overrides(options)))
     return target
 
 
-def resolve_encryption(config: Config | None, options: Said) -> EncryptionSection:
+def resolve_encryption(config: Config | None, options: SpecifiedOptions) -> EncryptionSection:
     """Return the encryption settings without selecting a cluster, for example to read a local file."""
-    _flags(options)  # Report invalid connection flags even though they are unused here.
-    return _encryption_with(config.encryption if config is not None else EncryptionSection(), options)
+    _parse_flags(options)  # Report invalid connection flags even though they are unused here.
+    return _override_encryption(config.encryption if config is not None else EncryptionSection(), options)
 
 
-def _encryption_with(section: EncryptionSection, options: Said) -> EncryptionSection:
+def _override_encryption(section: EncryptionSection, options: SpecifiedOptions) -> EncryptionSection:
     """Apply the encryption options from the command line.
 
     Recipients replace the configured recipients, while identities are added to the configured identities. If an
@@ -646,7 +661,7 @@ def _encryption_with(section: EncryptionSection, options: Said) -> EncryptionSec
     return section.model_copy(update=changes)
 
 
-def _trust(options: Said) -> dict[str, object]:
+def _trust_overrides(options: SpecifiedOptions) -> dict[str, object]:
     """Return the `TrustSection` fields that --signing-key and --signer override."""
     changes: dict[str, object] = {}
     if (key := options.get("signing_key")) is not None:

@@ -18,17 +18,17 @@ from typing import Any
 
 from pydantic import ValidationError
 
-from etcd_dr.config import NO_FIELDS
-from etcd_dr.config.fields import DIRECTORY, FromEnvironment
+from etcd_dr.config import RESERVED_VARIABLES
+from etcd_dr.config.fields import CONFIG_DIRECTORY, EnvironmentString
 from etcd_dr.config.helm_values import CHART_SECRETS, find_chart_values, read_chart_values
-from etcd_dr.config.mistakes import told_mistakes
 from etcd_dr.config.model import Config
+from etcd_dr.config.suggestions import explain_config_errors
 from etcd_dr.config.yaml_reader import MisleadingYaml, read_yaml
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import ConfigError
 
 ENVIRONMENT_PREFIX = "ETCD_DR_"
-_NOT_FIELDS = re.compile(r"TEST_.*|SERVICE_.*|PORT|PORT_\d+_.*|.*_(SERVICE|PORT)(_.*)?")
+_IGNORED_VARIABLE = re.compile(r"TEST_.*|SERVICE_.*|PORT|PORT_\d+_.*|.*_(SERVICE|PORT)(_.*)?")
 _MAX_FILE_BYTES = 4 << 20
 
 
@@ -72,9 +72,9 @@ def parse_config(text: str, environment: Mapping[str, str], *, subject: str, dir
         document, secrets = read_chart_values(values, environment, file=subject)
     overrides = apply_environment(document, environment)
     try:
-        return Config.model_validate(document, context={DIRECTORY: directory, CHART_SECRETS: secrets})
+        return Config.model_validate(document, context={CONFIG_DIRECTORY: directory, CHART_SECRETS: secrets})
     except ValidationError as error:
-        messages = told_mistakes(error, document)
+        messages = explain_config_errors(error, document)
         override_note = f" These environment variables override the file: {', '.join(overrides)}." if overrides else ""
         raise ConfigError(
             _describe_errors(messages),
@@ -98,13 +98,13 @@ def apply_environment(document: dict[str, Any], environment: Mapping[str, str]) 
     """
     overrides = []
     for name in sorted(environment, key=lambda name: [int(part) if part.isdigit() else 0 for part in name.split("__")]):
-        if not name.startswith(ENVIRONMENT_PREFIX) or name in NO_FIELDS:
+        if not name.startswith(ENVIRONMENT_PREFIX) or name in RESERVED_VARIABLES:
             continue
         path = name.removeprefix(ENVIRONMENT_PREFIX).lower().split("__")
         if path[0] in Config.model_fields:
             _assign(document, path, value=_parse_value(name, environment[name]), name=name)
             overrides.append(name)
-        elif not _NOT_FIELDS.fullmatch(name.removeprefix(ENVIRONMENT_PREFIX)):
+        elif not _IGNORED_VARIABLE.fullmatch(name.removeprefix(ENVIRONMENT_PREFIX)):
             raise ConfigError(
                 "the environment variable does not match any configuration key",
                 subject=name,
@@ -113,10 +113,13 @@ def apply_environment(document: dict[str, Any], environment: Mapping[str, str]) 
     return overrides
 
 
-def variable_over(environment: Mapping[str, str], path: Sequence[str]) -> str | None:
+def find_overriding_variable(environment: Mapping[str, str], path: Sequence[str]) -> str | None:
     """Return the environment variable that overrides the field at `path` or one of its parents, or None."""
-    names = [ENVIRONMENT_PREFIX + "__".join(map(_spelled, path[:length])).upper() for length in range(len(path), 0, -1)]
-    return next((name for name in names if name in environment and name not in NO_FIELDS), None)
+    names = [
+        ENVIRONMENT_PREFIX + "__".join(map(_to_variable_segment, path[:length])).upper()
+        for length in range(len(path), 0, -1)
+    ]
+    return next((name for name in names if name in environment and name not in RESERVED_VARIABLES), None)
 
 
 def _parse_value(name: str, text: str) -> object:
@@ -132,43 +135,43 @@ def _parse_value(name: str, text: str) -> object:
     if isinstance(value, bool | int | float):
         # Keep the text, because a value such as 123 can also be a name. The field's type decides how it is parsed.
         # Trailing comments are stripped, as in YAML.
-        return FromEnvironment(text.partition(" #")[0].strip())
-    return FromEnvironment(value) if isinstance(value, str) else value
+        return EnvironmentString(text.partition(" #")[0].strip())
+    return EnvironmentString(value) if isinstance(value, str) else value
 
 
 def _assign(document: dict[str, Any], path: list[str], *, value: object, name: str) -> None:
     container: Any = document
     for part, next_part in pairwise(path):
-        container = _descend(container, part, name=name, holds=list if next_part == "0" else dict)
+        container = _descend(container, part, name=name, child_type=list if next_part == "0" else dict)
     if isinstance(container, dict):
         container[path[-1]] = value
     elif isinstance(container, list) and path[-1].isdigit() and int(path[-1]) <= len(container):
         container[int(path[-1]) : int(path[-1]) + 1] = [value]
     else:
-        raise _nowhere(name)
+        raise _no_such_entry_error(name)
 
 
-def _descend(container: object, part: str, *, name: str, holds: type[list[Any] | dict[str, Any]]) -> object:
+def _descend(container: object, part: str, *, name: str, child_type: type[list[Any] | dict[str, Any]]) -> object:
     """Return the child of a list or mapping, creating an empty child if necessary."""
     if isinstance(container, list):
         if part == str(len(container)) and (not container or not isinstance(container[0], dict)):
-            container.append(holds())
+            container.append(child_type())
         for index, item in enumerate(container):
-            if part == str(index) or (isinstance(item, dict) and _spelled(item.get("name")) == part):
+            if part == str(index) or (isinstance(item, dict) and _to_variable_segment(item.get("name")) == part):
                 return item
-        raise _nowhere(name)
+        raise _no_such_entry_error(name)
     if not isinstance(container, dict):
-        raise _nowhere(name)
+        raise _no_such_entry_error(name)
     if container.get(part) is None:
-        container[part] = holds()
+        container[part] = child_type()
     return container[part]
 
 
-def _spelled(item_name: object) -> str:
+def _to_variable_segment(item_name: object) -> str:
     return re.sub(r"[-.]", "_", str(item_name))
 
 
-def _nowhere(name: str) -> ConfigError:
+def _no_such_entry_error(name: str) -> ConfigError:
     return ConfigError(
         "the environment variable refers to a configuration entry that does not exist",
         subject=name,

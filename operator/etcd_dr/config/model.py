@@ -15,8 +15,8 @@ from typing import Annotated, Literal, Self
 from pydantic import AfterValidator, Field, PlainSerializer, PrivateAttr, field_validator, model_validator
 
 from etcd_dr.config.cluster import ClusterSection
-from etcd_dr.config.connections import in_brackets
-from etcd_dr.config.durations import Duration, PositiveDuration, duration_text
+from etcd_dr.config.connections import suggest_ipv6_brackets
+from etcd_dr.config.durations import Duration, PositiveDuration, format_config_duration
 from etcd_dr.config.fields import ClusterName, CorrectableValue, FilePath, ListenAddress, Section, Text
 from etcd_dr.config.helm_values import CHART_SECRETS, ChartSecrets
 from etcd_dr.config.stores import StoreSection
@@ -28,8 +28,8 @@ RUNBOOKS = "https://github.com/etcd-dr/etcd-dr/blob/main/docs/runbooks"
 _HEADER = re.compile(r"[A-Za-z0-9-]{1,64}", re.ASCII)
 _BASE_PATH = re.compile(r"(/[A-Za-z0-9._~-]+)*", re.ASCII)
 # A comma is a separator only before another key, because the comment of an SSH key can contain commas.
-_BETWEEN_RECIPIENTS = re.compile(r"\n|[,;\s]\s*(?=age1|ssh-(?:rsa|ed25519) )")
-_BETWEEN_SIGNERS = re.compile(r"\n|[,;\s]\s*(?=(?:sk-)?(?:ssh|ecdsa)-\S+ AAAA)")
+_RECIPIENT_SEPARATOR = re.compile(r"\n|[,;\s]\s*(?=age1|ssh-(?:rsa|ed25519) )")
+_SIGNER_SEPARATOR = re.compile(r"\n|[,;\s]\s*(?=(?:sk-)?(?:ssh|ecdsa)-\S+ AAAA)")
 
 
 class LeaseSection(Section):
@@ -54,17 +54,17 @@ class LeaseSection(Section):
     a snapshot takes."""
 
     @model_validator(mode="after")
-    def _never_two_leaders(self) -> Self:
+    def _check_timing(self) -> Self:
         """Check that a leader stops before its lease expires, allowing time for in-flight requests."""
         last_write = self.renew_deadline + 2 * self.request_timeout
         if last_write >= self.duration:
             raise ValueError(
-                f"renew_deadline + 2 * request_timeout ({duration_text(last_write)}) must be shorter than duration "
-                f"({duration_text(self.duration)}), or two replicas could be leaders at the same time"
+                f"renew_deadline + 2 * request_timeout ({format_config_duration(last_write)}) must be shorter than duration "
+                f"({format_config_duration(self.duration)}), or two replicas could be leaders at the same time"
             )
         if 2 * self.retry_period > self.renew_deadline:
             raise ValueError(
-                f"renew_deadline ({duration_text(self.renew_deadline)}) must be at least twice retry_period; "
+                f"renew_deadline ({format_config_duration(self.renew_deadline)}) must be at least twice retry_period; "
                 "otherwise, the leader loses its lease after one failed renewal"
             )
         return self
@@ -132,15 +132,15 @@ class NotificationSection(Section):
 
     @field_validator("url", "runbook_url")
     @classmethod
-    def _http(cls, text: str | None) -> str | None:
+    def _check_url(cls, text: str | None) -> str | None:
         if text and (not text.startswith(("http://", "https://")) or any(c.isspace() for c in text)):
             raise CorrectableValue("invalid URL; use the form https://host/path")
-        if corrected := in_brackets(text or ""):
+        if corrected := suggest_ipv6_brackets(text or ""):
             raise ValueError(f"an IPv6 address must be enclosed in brackets: {corrected}")
         return text
 
     @model_validator(mode="after")
-    def _one_address(self) -> Self:
+    def _check_destination(self) -> Self:
         is_pagerduty = self.format == "pagerduty"
         addresses = sum(source is not None for source in (self.url, self.url_file))
         if addresses > 1 or (addresses == 0 and not is_pagerduty):
@@ -152,7 +152,7 @@ class NotificationSection(Section):
         return self
 
 
-def _network(text: str) -> str:
+def _normalize_network(text: str) -> str:
     try:
         network: IPv4Network | IPv6Network = ip_network(text)
     except ValueError as error:
@@ -164,7 +164,7 @@ def _network(text: str) -> str:
     return str(network)
 
 
-Network = Annotated[str, AfterValidator(_network), PlainSerializer(str, return_type=str)]
+Network = Annotated[str, AfterValidator(_normalize_network), PlainSerializer(str, return_type=str)]
 
 
 class ProxySection(Section):
@@ -177,7 +177,7 @@ class ProxySection(Section):
 
     @field_validator("user_header")
     @classmethod
-    def _header(cls, text: str) -> str:
+    def _check_header_name(cls, text: str) -> str:
         if not _HEADER.fullmatch(text):
             raise ValueError(f"invalid HTTP header name {text[:40]!r}")
         return text
@@ -198,14 +198,14 @@ class PageSection(Section):
 
     @field_validator("base_path")
     @classmethod
-    def _path(cls, text: str) -> str:
+    def _normalize_base_path(cls, text: str) -> str:
         path = text.rstrip("/")
         if not _BASE_PATH.fullmatch(path) or any(part in (".", "..") for part in path.split("/")):
             raise CorrectableValue("invalid base path; use a path such as /etcd-dr, without '.' or '..' segments")
         return path
 
     @model_validator(mode="after")
-    def _not_open_to_all(self) -> Self:
+    def _require_authentication(self) -> Self:
         if self.enabled and not self.is_on_loopback and self.token_file is None and self.proxy is None:
             raise ValueError(
                 f"the listen address {self.listen} would expose the status page to other hosts without authentication; "
@@ -233,7 +233,7 @@ class ToolsSection(Section):
     (`etcd-v3.5.30-…`)."""
 
 
-def _divided_by(separator: re.Pattern[str]) -> Callable[[object], object]:
+def _make_splitter(separator: re.Pattern[str]) -> Callable[[object], object]:
     """Return a validator that splits a string into a tuple of non-empty entries."""
 
     def split(value: object) -> object:
@@ -257,7 +257,7 @@ class EncryptionSection(Section):
     """Files with age identities (private keys). Required by verify, fetch, recover and drill. The operator normally has
     none."""
 
-    _split = field_validator("recipients", mode="before")(_divided_by(_BETWEEN_RECIPIENTS))
+    _split = field_validator("recipients", mode="before")(_make_splitter(_RECIPIENT_SEPARATOR))
 
 
 class TrustSection(Section):
@@ -275,14 +275,14 @@ class TrustSection(Section):
     needs a key without one."""
 
     @property
-    def is_asked_for(self) -> bool:
+    def has_signers(self) -> bool:
         return bool(self.signers or self.signers_files)
 
-    _split = field_validator("signers", mode="before")(_divided_by(_BETWEEN_SIGNERS))
+    _split = field_validator("signers", mode="before")(_make_splitter(_SIGNER_SEPARATOR))
 
     @field_validator("signers")
     @classmethod
-    def _are_keys(cls, lines: tuple[str, ...]) -> tuple[str, ...]:
+    def _check_signers(cls, lines: tuple[str, ...]) -> tuple[str, ...]:
         for line in lines:
             Signer.parse(line)
         return lines
@@ -366,9 +366,9 @@ class Config(Section):
 
     @model_validator(mode="after")
     def _check(self) -> Self:
-        _no_twins("cluster", [cluster.name for cluster in self.clusters])
-        _no_twins("store", [store.name for store in self.stores])
-        _no_twins("receiver", [receiver.name for receiver in self.notifications])
+        _reject_duplicates("cluster", [cluster.name for cluster in self.clusters])
+        _reject_duplicates("store", [store.name for store in self.stores])
+        _reject_duplicates("receiver", [receiver.name for receiver in self.notifications])
 
         store_names = {store.name for store in self.stores}
         listed = ", ".join(sorted(store_names)) or "none"
@@ -389,7 +389,7 @@ class Config(Section):
                 )
             self.store_of(cluster)
             companions = cluster.companions
-            if companions.is_asked_for and not (self.encryption.enabled or companions.allow_unencrypted):
+            if companions.is_enabled and not (self.encryption.enabled or companions.allow_unencrypted):
                 raise ValueError(
                     f"cluster {cluster.name!r}: companion files contain private keys, but encryption is disabled; to "
                     "store them unencrypted, set companions.allow_unencrypted: true"
@@ -397,7 +397,7 @@ class Config(Section):
         return self
 
     @model_validator(mode="after")
-    def _receivers_know_their_clusters(self) -> Self:
+    def _check_receiver_clusters(self) -> Self:
         cluster_names = {cluster.name for cluster in self.clusters}
         for receiver in self.notifications:
             if unknown := sorted(set(receiver.clusters) - cluster_names):
@@ -433,7 +433,7 @@ class Config(Section):
         return next(store for store in self.stores if store.name == name)
 
 
-def _no_twins(kind: str, names: list[str]) -> None:
+def _reject_duplicates(kind: str, names: list[str]) -> None:
     duplicates = sorted({name for name in names if names.count(name) > 1})
     if duplicates:
         raise ValueError(f"duplicate {kind} name: {', '.join(duplicates)}")

@@ -31,16 +31,16 @@ from etcd_dr.config.connections import ControlPlaneSection, EtcdSection, NodeSec
 from etcd_dr.config.helm_values import ChartSecrets
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection, TrustSection
 from etcd_dr.config.stores import StoreSection
-from etcd_dr.domain.layout import NAME_FOR_THE_FIRST
+from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
 from etcd_dr.domain.nodes.discovery import NodeSetup
-from etcd_dr.domain.nodes.distributions import Server, server_of_unit, server_with
+from etcd_dr.domain.nodes.distributions import DistributionServer, server_from_path, server_from_unit
 from etcd_dr.errors import ConfigError, StoreMisconfigured, UsageError
 from etcd_dr.hints import ShellCommand, hint
 
 _Section = TypeVar("_Section", bound=BaseModel)
 
 
-class Discovery(NamedTuple):
+class SrvDiscovery(NamedTuple):
     """Settings for discovering members through DNS SRV records.
 
     If `allows_insecure` is true, endpoints without TLS are also accepted.
@@ -48,7 +48,7 @@ class Discovery(NamedTuple):
 
     domain: str
     service: str = ""
-    takes_plain: bool = True
+    allows_insecure: bool = True
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -61,7 +61,7 @@ class Target:
 
     name: str | None = None
     etcd: EtcdSection | None = None
-    discovery: Discovery | None = None
+    discovery: SrvDiscovery | None = None
     """The DNS discovery settings. The lookup is deferred until a command connects to the members."""
     talos: TalosSection | None = None
     password: str | None = field(default=None, repr=False)
@@ -118,20 +118,20 @@ class Target:
         return replace(self, **changes)
 
     @property
-    def may_name_keys(self) -> bool:
+    def has_encryption_keys(self) -> bool:
         """Whether any age identity or recipient is configured."""
         encryption = self.encryption
         return bool(encryption.identity_files or encryption.recipients or encryption.recipients_files)
 
     @property
-    def shown_name(self) -> str:
+    def effective_name(self) -> str:
         """The cluster name, or a default if no name is set.
 
         The default for a StatefulSet is derived from its name, so that two StatefulSets do not share recovery journals.
         """
-        pods = self.control_plane.in_pods if self.control_plane is not None else None
+        pods = self.control_plane.active_pods if self.control_plane is not None else None
         statefulset_name = pods.statefulset.replace("/", ".")[:63].rstrip(".-") if pods is not None else None
-        return self.name or statefulset_name or NAME_FOR_THE_FIRST
+        return self.name or statefulset_name or DEFAULT_CLUSTER_NAME
 
     @property
     def has_members(self) -> bool:
@@ -152,13 +152,13 @@ class Target:
         return uses_tls and self.etcd.cacert is None and self.etcd.cert is None
 
     @property
-    def server(self) -> Server | None:
+    def server(self) -> DistributionServer | None:
         """The k3s, RKE2 or k0s server that the configured unit or paths belong to, or None."""
         control_plane = self.control_plane
         if (
             control_plane is not None
             and control_plane.platform == "systemd"
-            and (server := server_of_unit(control_plane.systemd.unit))
+            and (server := server_from_unit(control_plane.systemd.unit))
         ):
             return server
         directories = [store.directory for store in (self.watched_store, self.store) if store is not None]
@@ -167,7 +167,7 @@ class Target:
             self.watch.token_file if self.watch else None,
             *(directory.path for directory in directories if directory is not None),
         ]
-        return next((server for path in paths if path and (server := server_with(str(path)))), None)
+        return next((server for path in paths if path and (server := server_from_path(str(path)))), None)
 
     @property
     def runs_on(self) -> str:
@@ -178,7 +178,7 @@ class Target:
             return self.server.distribution.program
         return self.control_plane.platform if self.control_plane is not None else ""
 
-    def need_own_snapshots(self) -> None:
+    def require_own_snapshots(self) -> None:
         """Raise UsageError if the cluster is configured only for monitoring external backups."""
         if self.watch is not None:
             raise UsageError(
@@ -193,11 +193,11 @@ class Target:
                 ),
             )
 
-    def need_etcd(self) -> EtcdSection:
+    def require_etcd(self) -> EtcdSection:
         """Return the etcd connection settings, or raise ConfigError if they are missing."""
         if self.etcd is None and self.etcd_error is not None:
             raise self.etcd_error
-        return _needed(
+        return _require(
             self.etcd,
             "no etcd endpoints are configured, and no etcd was detected on this machine",
             hint(
@@ -216,27 +216,27 @@ class Target:
         """The API through which snapshots are taken, as recorded in manifests."""
         return "etcd" if self.talos is None else "talos"
 
-    def need_talos(self) -> TalosSection:
+    def require_talos(self) -> TalosSection:
         """Return the Talos connection settings, or raise ConfigError if they are missing."""
-        return _needed(
+        return _require(
             self.talos,
             "no connection to the Talos nodes is configured",
             "Specify a talosconfig with --talosconfig FILE, or set clusters[].talos in the configuration file "
             "(--config).",
         )
 
-    def need_store(self) -> StoreSection:
+    def require_store(self) -> StoreSection:
         """Return the store settings, or raise ConfigError if they are missing."""
-        return _needed(
+        return _require(
             self.store,
             "no store is configured",
             "Specify a store with --store /DIRECTORY, --store s3://BUCKET/PREFIX, ETCD_DR_STORE or a configuration "
             "file (--config).",
         )
 
-    def need_control_plane(self) -> ControlPlaneSection:
+    def require_control_plane(self) -> ControlPlaneSection:
         """Return the node access settings, or raise ConfigError if they are missing."""
-        return _needed(
+        return _require(
             self.control_plane,
             "the nodes that run etcd are not configured",
             "Specify each node with --ssh-node ADDRESS, specify a StatefulSet with --statefulset NAMESPACE/NAME, or "
@@ -244,7 +244,7 @@ class Target:
             "control-planes`.",
         )
 
-    def need_recipients(self) -> EncryptionSection:
+    def require_recipients(self) -> EncryptionSection:
         """Return the encryption settings for new snapshots.
 
         Raises ConfigError if encryption is enabled without a recipient.
@@ -266,7 +266,7 @@ class Target:
         return encryption
 
 
-def _needed(section: _Section | None, message: str, next_step: str) -> _Section:
+def _require(section: _Section | None, message: str, next_step: str) -> _Section:
     if section is None:
         raise ConfigError(message, next_step=next_step)
     return section

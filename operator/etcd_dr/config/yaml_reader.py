@@ -21,7 +21,7 @@ _INVISIBLE = str.maketrans(
 )
 _FENCE = re.compile(r"^```[ \w-]*$", re.MULTILINE)  # A Markdown code fence, copied along with an example.
 _TABS = re.compile(r"(?<=:)\t+(?=[^\s])|(?P<end>[ \t]+$)", re.MULTILINE)
-_NO_QUOTE = re.compile(r"^(?:[^#\n]*?[:\[{,-] *|[\[{]? *)([\u2018-\u201f\u00ab\u00bb])", re.MULTILINE)
+_TYPOGRAPHIC_QUOTE = re.compile(r"^(?:[^#\n]*?[:\[{,-] *|[\[{]? *)([\u2018-\u201f\u00ab\u00bb])", re.MULTILINE)
 _IPV6 = re.compile(
     r"(?<=[\s\[,{])(?:https?://)?\[[0-9A-Fa-f:.]*:[0-9A-Fa-f:.]*(?:%\w+)?\](?::\d+)?(?=/?\s*(?:[,\]}#]|$))",
     re.MULTILINE,
@@ -29,7 +29,7 @@ _IPV6 = re.compile(
 """Matches an unquoted IPv6 address, as in `{listen: [::]:9379}`. YAML would parse its brackets as a list."""
 
 
-class _OnceLoader(yaml.SafeLoader):
+class _StrictLoader(yaml.SafeLoader):
     def construct_mapping(
         self,
         node: yaml.MappingNode,
@@ -49,7 +49,7 @@ class MisleadingYaml(ValueError):
     """The text is valid YAML, but probably does not mean what its author intended."""
 
 
-def _construct_int(loader: _OnceLoader, node: yaml.ScalarNode) -> int | str:
+def _construct_int(loader: _StrictLoader, node: yaml.ScalarNode) -> int | str:
     if ":" in node.value:
         return str(node.value)
     number = loader.construct_yaml_int(node)
@@ -64,19 +64,19 @@ def _construct_int(loader: _OnceLoader, node: yaml.ScalarNode) -> int | str:
     return number
 
 
-_OnceLoader.add_constructor("tag:yaml.org,2002:int", _construct_int)
+_StrictLoader.add_constructor("tag:yaml.org,2002:int", _construct_int)
 for _kind in ("timestamp", "value"):
-    _OnceLoader.add_constructor(f"tag:yaml.org,2002:{_kind}", lambda _loader, node: str(node.value))
+    _StrictLoader.add_constructor(f"tag:yaml.org,2002:{_kind}", lambda _loader, node: str(node.value))
 
 
-def _tidied(text: str) -> str:
+def _clean_text(text: str) -> str:
     """Remove invisible characters, code fences and trailing whitespace.
 
     Raises ValueError if the text uses typographic quotes as YAML quotes.
     """
     text = _FENCE.sub("", _TABS.sub(lambda match: "" if match["end"] else " ", text.translate(_INVISIBLE)))
     text = text.rstrip("\0\x1a") or text  # A file that has only NUL bytes must not be treated as empty.
-    if quote := _NO_QUOTE.search(text):
+    if quote := _TYPOGRAPHIC_QUOTE.search(text):
         line = text.count("\n", 0, quote.start(1)) + 1
         raise MisleadingYaml(f"line {line}: YAML does not treat {quote[1]} as a quotation mark; use \" or ' instead")
     return text
@@ -84,7 +84,7 @@ def _tidied(text: str) -> str:
 
 def read_yaml(text: str) -> object:
     """Parse a single YAML document, or raise ValueError with a one-line message."""
-    text = _tidied(text)
+    text = _clean_text(text)
     try:
         return _read_document(text)
     except ValueError:
@@ -96,7 +96,7 @@ def read_yaml(text: str) -> object:
 
 def _read_document(text: str) -> object:
     try:
-        documents = [document for document in yaml.load_all(text, Loader=_OnceLoader) if document is not None]
+        documents = [document for document in yaml.load_all(text, Loader=_StrictLoader) if document is not None]
         if len(documents) > 1:
             raise MisleadingYaml(f"expected one YAML document, but found {len(documents)} separated by ---")
         return documents[0] if documents else None
@@ -109,10 +109,10 @@ def _read_document(text: str) -> object:
             raise ValueError(
                 f'line {mark.line + 1}: a YAML string that starts with {value[0]} must be quoted; use {key}: "{value}"'
             ) from error
-        raise ValueError(f"invalid YAML: {_reason(error)}") from error
+        raise ValueError(f"invalid YAML: {_describe_yaml_error(error)}") from error
 
 
-def _reason(error: Exception) -> str:
+def _describe_yaml_error(error: Exception) -> str:
     if not isinstance(error, yaml.MarkedYAMLError) or error.problem_mark is None:
         return " ".join(str(error).split())[:300]
     line = error.problem_mark.line + 1

@@ -7,12 +7,12 @@ from typing import Annotated, Any
 
 from pydantic import BaseModel, ConfigDict, PlainSerializer
 
-from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.timestamps import exact_time_document, time_document
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.timestamps import format_rfc3339, format_rfc3339_exact
 
-Timestamp = Annotated[datetime, PlainSerializer(time_document)]
+Timestamp = Annotated[datetime, PlainSerializer(format_rfc3339)]
 """Serialized as an RFC 3339 timestamp in UTC, truncated to the second."""
-ExactTimestamp = Annotated[datetime, PlainSerializer(exact_time_document)]
+ExactTimestamp = Annotated[datetime, PlainSerializer(format_rfc3339_exact)]
 """Serialized as an RFC 3339 timestamp in UTC, with fractional seconds if it has any."""
 Number = int | float
 """A number that keeps its type. A `float` field would serialize the integer 5 as 5.0."""
@@ -20,7 +20,7 @@ Seconds = Annotated[Number, PlainSerializer(lambda seconds: round(seconds, 3))]
 """A number of seconds, rounded to the millisecond."""
 Duration = Annotated[timedelta, PlainSerializer(lambda duration: round(duration.total_seconds(), 3))]
 """Serialized as a number of seconds, rounded to the millisecond."""
-EtcdId = Annotated[int, PlainSerializer(id_text)]
+EtcdId = Annotated[int, PlainSerializer(format_etcd_id)]
 """A member or cluster ID. It is serialized in hexadecimal, because JSON numbers lose precision above 2^53."""
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Self
 
 from etcd_dr.documents.base import JsonDocument, Timestamp
-from etcd_dr.domain.changes.change_log import Covered
+from etcd_dr.domain.changes.change_log import RecoveryWindow
 
 
 class TimeRangeDocument(JsonDocument):
@@ -24,7 +24,7 @@ class CoveredRangeDocument(JsonDocument):
     last_revision: int
 
     @classmethod
-    def of(cls, covered: Covered) -> Self:
+    def of(cls, covered: RecoveryWindow) -> Self:
         return cls(
             since=covered.since,
             until=covered.until,

@@ -6,8 +6,8 @@ from typing import Self
 
 from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
 from etcd_dr.domain.defragmentation import Defragmentation
-from etcd_dr.domain.upkeep.alarm import SpaceAlarm
-from etcd_dr.domain.upkeep.plan import Obstacle, PlannedMember, Reason
+from etcd_dr.domain.maintenance.alarm import SpaceAlarm
+from etcd_dr.domain.maintenance.plan import DefragmentationBlocker, DefragmentationBlockReason, PlannedDefragmentation
 
 
 class DefragmentationDocument(JsonDocument):
@@ -52,7 +52,7 @@ class PlannedDefragmentationDocument(JsonDocument):
     skipped: str
 
     @classmethod
-    def of(cls, planned: PlannedMember) -> Self:
+    def of(cls, planned: PlannedDefragmentation) -> Self:
         return cls(
             member=planned.member,
             member_id=planned.member_id,
@@ -60,19 +60,19 @@ class PlannedDefragmentationDocument(JsonDocument):
             is_leader=planned.is_leader,
             db_size_bytes=planned.db_size_bytes,
             db_in_use_bytes=planned.db_in_use_bytes,
-            skipped=planned.skipped,
+            skipped=planned.skip_reason,
         )
 
 
 class DefragmentationBlockerDocument(JsonDocument):
     """A condition that prevents defragmentation."""
 
-    reason: Reason
+    reason: DefragmentationBlockReason
     summary: str
     next_step: str
 
     @classmethod
-    def of(cls, blocker: Obstacle) -> Self:
+    def of(cls, blocker: DefragmentationBlocker) -> Self:
         return cls(reason=blocker.reason, summary=blocker.summary, next_step=blocker.next_step)
 
 

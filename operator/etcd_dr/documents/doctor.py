@@ -9,7 +9,7 @@ from etcd_dr.documents.common import FindingDocument
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
-from etcd_dr.domain.health.doctor import DoctorReport, former_name
+from etcd_dr.domain.health.doctor import DoctorReport, legacy_code_for
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport
 
@@ -52,7 +52,7 @@ class TalosNodeDocument(JsonDocument):
         status = node.status.value
         return cls(
             address=node.address,
-            answers=node.answers,
+            answers=node.is_reachable,
             version=None if node.version.value is None else node.version.value.tag,
             machine_type=node.machine_type.value,
             etcd=None if service is None else service.state,
@@ -61,7 +61,7 @@ class TalosNodeDocument(JsonDocument):
             is_leader=None if status is None else status.is_leader,
             is_learner=None if status is None else status.is_learner,
             db_size_bytes=None if status is None else status.db_size_bytes,
-            failure=str(node.version.failure) if node.version.failure and not node.answers else None,
+            failure=str(node.version.failure) if node.version.failure and not node.is_reachable else None,
         )
 
 
@@ -85,8 +85,8 @@ class HostNodeDocument(JsonDocument):
         etcd = node.etcd
         return cls(
             name=node.name,
-            place=node.place,
-            answers=node.answers,
+            place=node.location,
+            answers=node.is_reachable,
             hostname=node.hostname or None,
             etcd_running=node.is_running,
             etcd_version=None if etcd is None else node.etcd_version,
@@ -127,7 +127,7 @@ class DoctorDocument(JsonDocument):
             has_quorum=report.observation.has_quorum,
             nodes=_node_documents(report.observation),
             findings=_finding_documents(report),
-            not_looked_at=[str(probe) for probe in report.not_looked_at],
+            not_looked_at=[str(probe) for probe in report.failed_probes],
         )
 
 
@@ -143,7 +143,7 @@ def _finding_documents(report: DoctorReport) -> list[FindingDocument]:
     for finding in report.findings:
         document = FindingDocument.of(finding)
         documents.append(document)
-        legacy_code = former_name(finding) if isinstance(report.observation, TalosObservation) else None
+        legacy_code = legacy_code_for(finding) if isinstance(report.observation, TalosObservation) else None
         if legacy_code is not None:
             documents.append(
                 LegacyFindingDocument(

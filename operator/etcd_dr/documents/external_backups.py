@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Self
 
 from etcd_dr.documents.base import ExactTimestamp, JsonDocument, Number
+from etcd_dr.domain.external_backups.evaluation import find_padding_warning
+from etcd_dr.domain.external_backups.ledger import BadFile
+from etcd_dr.domain.external_backups.padding import PaddingWarning
 from etcd_dr.domain.findings import EvidenceValue, Severity
-from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.watched.files import BadFile
-from etcd_dr.domain.watched.judgement import padding_of
-from etcd_dr.domain.watched.padding import PaddingWarning
+from etcd_dr.domain.snapshots.verification import VerificationLevel
 
 
 class ExternalBackupWarningDocument(JsonDocument):
@@ -34,7 +34,7 @@ class ExternalBackupFileDocument(JsonDocument):
     snapshot_id: str | None = None
     revision: int | None = None
     live_keys: int | None = None
-    proven: ProofLevel | None = None
+    proven: VerificationLevel | None = None
     warnings: tuple[ExternalBackupWarningDocument, ...] = ()
 
     @classmethod
@@ -49,12 +49,12 @@ class ExternalBackupFileDocument(JsonDocument):
                 reason=file.reason,
             )
         summary = file.summary
-        padding = padding_of(file)
+        padding = find_padding_warning(file)
         return cls(
-            name=summary.watched.name if summary.watched is not None else None,
+            name=summary.external_file.name if summary.external_file is not None else None,
             taken_at=file.taken_at,
             size_bytes=summary.stored_size_bytes,
-            is_good=file.is_proven,
+            is_good=file.is_verified,
             fault="snapshot.damaged" if file.is_damaged else None,
             reason=file.damage or None,
             snapshot_id=str(file.id),

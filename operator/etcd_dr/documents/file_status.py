@@ -7,13 +7,13 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, TypedDict
 
-from etcd_dr.domain.cluster import Alarm, Member, id_text
+from etcd_dr.domain.cluster import Alarm, Member, format_etcd_id
 from etcd_dr.domain.database import Damage, DatabaseStatus, HashKv, Trailer
+from etcd_dr.domain.external_backups.file_kind import InspectedFile
 from etcd_dr.domain.usage import UsageRow, UsageTable
-from etcd_dr.domain.watched.file_kind import InspectedFile
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.watched.padding import PaddingWarning
+    from etcd_dr.domain.external_backups.padding import PaddingWarning
 
 
 class FileWarningDocument(TypedDict):
@@ -158,7 +158,7 @@ def _hash_kv_document(hash_kv: HashKv) -> FileHashKvDocument:
 
 def _member_document(member: Member) -> FileMemberDocument:
     return FileMemberDocument(
-        id=id_text(member.id),
+        id=format_etcd_id(member.id),
         name=member.name,
         peer_urls=list(member.peer_urls),
         client_urls=list(member.client_urls),
@@ -167,7 +167,7 @@ def _member_document(member: Member) -> FileMemberDocument:
 
 
 def _alarm_document(alarm: Alarm) -> FileAlarmDocument:
-    return FileAlarmDocument(member_id=id_text(alarm.member_id), kind=alarm.kind)
+    return FileAlarmDocument(member_id=format_etcd_id(alarm.member_id), kind=alarm.kind)
 
 
 def _usage_document(usage: UsageTable) -> FileUsageDocument:
@@ -199,7 +199,7 @@ def _trailer_document(trailer: Trailer) -> FileTrailerDocument:
 
 def _damage_document(damage: Damage) -> FileDamageDocument:
     return FileDamageDocument(
-        code=damage.code, severity=damage.severity.value, where=damage.where, detail=damage.detail
+        code=damage.code, severity=damage.severity.value, where=damage.location, detail=damage.detail
     )
 
 

@@ -76,7 +76,7 @@ class MemberHealthDocument(JsonDocument):
         return cls(
             label=member.label,
             role=member.role,
-            answers=member.answers,
+            answers=member.is_reachable,
             endpoint=member.endpoint,
             member_id=member.member_id,
             is_configured=member.is_configured,
@@ -86,7 +86,7 @@ class MemberHealthDocument(JsonDocument):
             failure=member.failure,
             version=member.version,
             has_leader=member.has_leader,
-            answers_quorum_read=member.answers_quorum_read,
+            answers_quorum_read=member.serves_quorum_reads,
             revision=member.revision,
             revision_lag=member.revision_lag,
             raft_term=member.raft_term,

@@ -39,7 +39,7 @@ class KitMetadataDocument(JsonDocument):
         return cls(
             cluster=kit.cluster,
             store=kit.store_url,
-            made_at=kit.made_at.isoformat(),
+            made_at=kit.created_at.isoformat(),
             tool_version=kit.tool_version,
             server_version=kit.server_version,
             snapshot_id=kit.snapshot_id,

@@ -10,18 +10,18 @@ from etcd_dr.documents.base import Duration, JsonDocument, Number, Seconds, Time
 from etcd_dr.documents.readiness import Ratio
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus, RtoBasis, RtoStatus
 from etcd_dr.domain.readiness.report import (
-    PURPOSE,
-    Answer,
-    Day,
-    Drill,
+    REPORT_SIGNATURE_NAMESPACE,
+    DailySnapshotCount,
+    ExcludedSnapshot,
     MonthlyReport,
-    OddSnapshot,
-    Removals,
+    RemovalCount,
+    ReportedDrill,
     ReportOrigin,
     ReportSigner,
+    ReportVerdict,
 )
-from etcd_dr.domain.readiness.rpo_history import Stretch
-from etcd_dr.domain.snapshots.proof import ProofResult
+from etcd_dr.domain.readiness.rpo_history import RpoGap
+from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import EtcdDrError
 
 
@@ -33,7 +33,7 @@ class RemovalCountDocument(JsonDocument):
     count: int
 
     @classmethod
-    def of(cls, removals: Removals) -> Self:
+    def of(cls, removals: RemovalCount) -> Self:
         return cls(by=removals.by, reason=removals.reason, count=removals.count)
 
 
@@ -44,7 +44,7 @@ class ExcludedSnapshotDocument(JsonDocument):
     text: str
 
     @classmethod
-    def of(cls, snapshot: OddSnapshot) -> Self:
+    def of(cls, snapshot: ExcludedSnapshot) -> Self:
         return cls(snapshot_id=snapshot.snapshot_id, text=snapshot.text)
 
 
@@ -70,8 +70,8 @@ class DailySnapshotsDocument(JsonDocument):
     proven: int
 
     @classmethod
-    def of(cls, day: Day) -> Self:
-        return cls(begin=day.begin, taken=day.taken, proven=day.proven)
+    def of(cls, day: DailySnapshotCount) -> Self:
+        return cls(begin=day.start, taken=day.taken, proven=day.verified)
 
 
 class MonthlySnapshotsDocument(JsonDocument):
@@ -95,17 +95,19 @@ class MonthlySnapshotsDocument(JsonDocument):
     def of(cls, report: MonthlyReport) -> Self:
         return cls(
             taken=report.taken,
-            kept=report.kept,
+            kept=report.retained,
             encrypted=report.encrypted,
             removed=[RemovalCountDocument.of(removals) for removals in report.removed],
-            proven=report.proven,
+            proven=report.verified,
             levels=dict(report.levels),
             damaged=[ExcludedSnapshotDocument.of(snapshot) for snapshot in report.damaged],
             unsigned=[ExcludedSnapshotDocument.of(snapshot) for snapshot in report.unsigned],
             vanished=[ExcludedSnapshotDocument.of(snapshot) for snapshot in report.vanished],
             unreadable=[ExcludedSnapshotDocument.of(snapshot) for snapshot in report.unreadable],
             signers=[SignerCountDocument(signer=name, count=count) for name, count in report.signers.items()],
-            sources=[PlatformCountDocument(platform=name, count=count) for name, count in report.made_by_tools.items()],
+            sources=[
+                PlatformCountDocument(platform=name, count=count) for name, count in report.counts_by_platform.items()
+            ],
             days=[DailySnapshotsDocument.of(day) for day in report.days],
         )
 
@@ -115,13 +117,13 @@ class MonthlyDrillDocument(JsonDocument):
 
     at: Timestamp
     snapshot: str
-    result: ProofResult
+    result: VerificationResult
     rto_seconds: Seconds | None
     objective_seconds: Seconds | None
     detail: str
 
     @classmethod
-    def of(cls, drill: Drill) -> Self:
+    def of(cls, drill: ReportedDrill) -> Self:
         return cls(
             at=drill.at,
             snapshot=drill.snapshot_id,
@@ -141,8 +143,8 @@ class CoverageGapDocument(JsonDocument):
     loss_seconds: Duration | None
 
     @classmethod
-    def of(cls, gap: Stretch) -> Self:
-        return cls(begin=gap.begin, end=gap.ended_at, seconds=gap.length, loss_seconds=gap.loss)
+    def of(cls, gap: RpoGap) -> Self:
+        return cls(begin=gap.start, end=gap.ended_at, seconds=gap.length, loss_seconds=gap.loss)
 
 
 class MonthlyRpoDocument(JsonDocument):
@@ -163,11 +165,11 @@ class MonthlyRpoDocument(JsonDocument):
     def of(cls, report: MonthlyReport) -> Self:
         history = report.history
         return cls(
-            objective_seconds=report.terms.objectives.rpo,
-            gap_limit_seconds=report.terms.gap_limit,
+            objective_seconds=report.settings.objectives.rpo,
+            gap_limit_seconds=report.settings.gap_limit,
             kept_share=None if history is None else history.share,
-            kept_share_wanted=report.terms.share_wanted,
-            kept_seconds=None if history is None else history.kept,
+            kept_share_wanted=report.settings.target_share,
+            kept_seconds=None if history is None else history.met,
             missed_seconds=None if history is None else history.missed,
             unknown_seconds=None if history is None else history.unknown,
             worst_seconds=None if history is None else history.worst,
@@ -208,8 +210,8 @@ class ReportOriginDocument(JsonDocument):
     @classmethod
     def of(cls, origin: ReportOrigin, report: MonthlyReport) -> Self:
         return cls(
-            at=report.made_at,
-            by=origin.made_by,
+            at=report.created_at,
+            by=origin.created_by,
             tool_version=origin.tool_version,
             store=origin.store,
             retention=origin.retention,
@@ -232,7 +234,7 @@ class ReportSignerDocument(JsonDocument):
 class ReportFileSignerDocument(ReportSignerDocument):
     """The signer as listed in the report file, including the SSH signature namespace."""
 
-    namespace: str = PURPOSE
+    namespace: str = REPORT_SIGNATURE_NAMESPACE
 
 
 class MonthlyReportDocument(JsonDocument):
@@ -245,7 +247,7 @@ class MonthlyReportDocument(JsonDocument):
     since: Timestamp | None
     until: Timestamp
     is_over: bool
-    answer: Answer
+    answer: ReportVerdict
     summary: str
     remarks: tuple[str, ...]
     snapshots: MonthlySnapshotsDocument
@@ -266,7 +268,7 @@ class MonthlyReportDocument(JsonDocument):
             since=report.since,
             until=report.until,
             is_over=report.until == report.month.end,
-            answer=report.answer,
+            answer=report.verdict,
             summary=report.summary,
             remarks=report.remarks,
             snapshots=MonthlySnapshotsDocument.of(report),
@@ -284,14 +286,14 @@ class WrittenReportDocument(JsonDocument):
     """A report's verdict and the files that the report was written to."""
 
     cluster: str
-    answer: Answer
+    answer: ReportVerdict
     summary: str
     files: list[str]
 
     @classmethod
     def of(cls, report: MonthlyReport, files: Sequence[Path]) -> Self:
         return cls(
-            cluster=report.cluster, answer=report.answer, summary=report.summary, files=[str(file) for file in files]
+            cluster=report.cluster, answer=report.verdict, summary=report.summary, files=[str(file) for file in files]
         )
 
 

@@ -6,7 +6,7 @@ from typing import Literal, Self
 
 from etcd_dr.documents.base import ExactTimestamp, JsonDocument
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.operator.notifications import ConditionChange, Item, Notification
+from etcd_dr.domain.operator.notifications import ConditionChange, Notification, NotificationItem
 
 _Status = Literal["test", "firing", "resolved"]
 
@@ -25,7 +25,7 @@ class WebhookConditionDocument(JsonDocument):
     since: ExactTimestamp
 
     @classmethod
-    def of(cls, item: Item) -> Self:
+    def of(cls, item: NotificationItem) -> Self:
         condition = item.condition
         return cls(
             status=item.change,

@@ -7,8 +7,8 @@ from typing import Any, Self
 from pydantic import ConfigDict
 
 from etcd_dr.documents.base import JsonDocument, Timestamp
-from etcd_dr.domain.objects.plan import ObjectAction, Outcome, Planned, Restored
-from etcd_dr.domain.objects.rules import Word
+from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome, ObjectRestoreResult, PlannedObject
+from etcd_dr.domain.objects.rules import RestoreApproval
 from etcd_dr.domain.objects.stored import StoredObject
 
 
@@ -140,12 +140,12 @@ class PlannedObjectDocument(_ObjectReferenceDocument):
 
     action: ObjectAction
     reason: str | None
-    needs: Word | None
+    needs: RestoreApproval | None
     dry_run: str | None
 
     @classmethod
-    def of(cls, planned: Planned, *, dry_run: str | None) -> Self:
-        stored = planned.found
+    def of(cls, planned: PlannedObject, *, dry_run: str | None) -> Self:
+        stored = planned.stored
         return cls(
             namespace=stored.namespace or None,
             kind=stored.kind or None,
@@ -153,7 +153,7 @@ class PlannedObjectDocument(_ObjectReferenceDocument):
             api_version=stored.api_version or None,
             action=planned.action,
             reason=planned.reason or None,
-            needs=planned.needs,
+            needs=planned.required_approval,
             dry_run=dry_run,
         )
 
@@ -161,15 +161,15 @@ class PlannedObjectDocument(_ObjectReferenceDocument):
 class RestoredObjectDocument(_ObjectReferenceDocument):
     """The result of restoring one object."""
 
-    outcome: Outcome
+    outcome: ObjectOutcome
     detail: str | None
     uid: str | None
-    needs: Word | None
+    needs: RestoreApproval | None
     way_on: str | None
 
     @classmethod
-    def of(cls, result: Restored) -> Self:
-        stored = result.planned.found
+    def of(cls, result: ObjectRestoreResult) -> Self:
+        stored = result.planned.stored
         return cls(
             namespace=stored.namespace or None,
             kind=stored.kind or None,
@@ -178,8 +178,8 @@ class RestoredObjectDocument(_ObjectReferenceDocument):
             outcome=result.outcome,
             detail=result.detail or None,
             uid=result.uid or None,
-            needs=result.needs,
-            way_on=result.way_on or None,
+            needs=result.required_approval,
+            way_on=result.next_step or None,
         )
 
 
@@ -187,7 +187,7 @@ class OmittedObjectDocument(_ObjectReferenceDocument):
     """An object that was not restored, with the reason and a suggested next step."""
 
     reason: str | None
-    needs: Word | None = None
+    needs: RestoreApproval | None = None
     command: str | None = None
     way_on: str | None = None
 
@@ -197,7 +197,7 @@ class OmittedObjectDocument(_ObjectReferenceDocument):
         stored: StoredObject,
         *,
         reason: str | None,
-        needs: Word | None = None,
+        needs: RestoreApproval | None = None,
         command: str | None = None,
         next_step: str = "",
     ) -> Self:

@@ -5,7 +5,14 @@ from __future__ import annotations
 from typing import Self
 
 from etcd_dr.documents.base import JsonDocument, Seconds, Timestamp
-from etcd_dr.domain.operator.requests import DrillAnswer, ProofLine, Request, RequestKind, RequestPhase, SnapshotAnswer
+from etcd_dr.domain.operator.requests import (
+    DrillRequestResult,
+    RequestCheckSummary,
+    RequestKind,
+    RequestPhase,
+    RequestResource,
+    SnapshotRequestResult,
+)
 from etcd_dr.errors import EtcdDrError
 
 
@@ -50,7 +57,7 @@ class RequestedSnapshotDocument(JsonDocument):
     is_pinned: bool
 
     @classmethod
-    def of(cls, snapshot: SnapshotAnswer) -> Self:
+    def of(cls, snapshot: SnapshotRequestResult) -> Self:
         return cls(
             id=snapshot.snapshot_id,
             taken_at=snapshot.taken_at,
@@ -71,7 +78,7 @@ class RequestedDrillCheckDocument(JsonDocument):
     detail: str
 
     @classmethod
-    def of(cls, check: ProofLine) -> Self:
+    def of(cls, check: RequestCheckSummary) -> Self:
         return cls(name=check.name, result=check.result, detail=check.detail)
 
 
@@ -85,7 +92,7 @@ class RequestedDrillDocument(JsonDocument):
     checks: list[RequestedDrillCheckDocument]
 
     @classmethod
-    def of(cls, drill: DrillAnswer) -> Self:
+    def of(cls, drill: DrillRequestResult) -> Self:
         return cls(
             snapshot_id=drill.snapshot_id,
             result=drill.result,
@@ -110,8 +117,8 @@ class OperatorRequestDocument(JsonDocument):
     drill: RequestedDrillDocument | None
 
     @classmethod
-    def of(cls, request: Request) -> Self:
-        result = request.answer
+    def of(cls, request: RequestResource) -> Self:
+        result = request.result
         return cls(
             kind=request.kind,
             name=request.name,
@@ -121,6 +128,6 @@ class OperatorRequestDocument(JsonDocument):
             claimed_by=request.claimed_by or None,
             started_at=request.started_at,
             finished_at=request.finished_at,
-            snapshot=RequestedSnapshotDocument.of(result) if isinstance(result, SnapshotAnswer) else None,
-            drill=RequestedDrillDocument.of(result) if isinstance(result, DrillAnswer) else None,
+            snapshot=RequestedSnapshotDocument.of(result) if isinstance(result, SnapshotRequestResult) else None,
+            drill=RequestedDrillDocument.of(result) if isinstance(result, DrillRequestResult) else None,
         )

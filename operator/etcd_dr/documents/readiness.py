@@ -11,9 +11,15 @@ from etcd_dr.documents.base import Duration, ExactTimestamp, JsonDocument, Numbe
 from etcd_dr.documents.verification import ListedDrillDocument
 from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatus, RpoStatus, RtoBasis, RtoStatus
 from etcd_dr.domain.readiness.rpo_history import RpoHistory
-from etcd_dr.domain.readiness.verdict import Estimate, Readiness, ReadinessReason, Recoverable, Weight
-from etcd_dr.domain.snapshots.proof import Proof, ProofLevel
+from etcd_dr.domain.readiness.verdict import (
+    Readiness,
+    ReadinessReason,
+    ReadinessSeverity,
+    ReadinessVerdict,
+    RecoveryTimeEstimate,
+)
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import Verification, VerificationLevel
 
 Ratio = Annotated[Number, PlainSerializer(lambda ratio: round(ratio, 6))]
 """A ratio, rounded to six decimal places."""
@@ -47,7 +53,7 @@ class RpoStatusDocument(JsonDocument):
             age_seconds=rpo.age,
             projected_seconds=rpo.projected,
             breaks_at=rpo.breaks_at,
-            schedule_seconds=rpo.schedule_takes,
+            schedule_seconds=rpo.max_scheduled_loss,
             schedule_is_too_slow=rpo.schedule_is_too_slow,
             covered_until=rpo.covered_until,
         )
@@ -105,10 +111,10 @@ class RpoHistoryDocument(JsonDocument):
             since=history.since,
             until=history.until,
             kept_share=history.share,
-            kept_share_wanted=history.share_wanted,
+            kept_share_wanted=history.target_share,
             known_share=history.known_share,
             budget_left=history.budget_left,
-            kept_seconds=history.kept,
+            kept_seconds=history.met,
             missed_seconds=history.missed,
             allowed_seconds=history.allowed,
             unknown_seconds=history.unknown,
@@ -131,7 +137,7 @@ class ObjectivesDocument(JsonDocument):
     drills: list[ListedDrillDocument]
 
     @classmethod
-    def of(cls, report: ObjectivesReport, drills: Sequence[tuple[Snapshot, Proof]]) -> Self:
+    def of(cls, report: ObjectivesReport, drills: Sequence[tuple[Snapshot, Verification]]) -> Self:
         return cls(
             cluster=report.cluster,
             judged_at=report.at,
@@ -155,7 +161,7 @@ class RecoveryEstimateDocument(JsonDocument):
     drilled_snapshot_id: str | None
 
     @classmethod
-    def of(cls, estimate: Estimate) -> Self:
+    def of(cls, estimate: RecoveryTimeEstimate) -> Self:
         return cls(
             seconds=estimate.seconds,
             restore_seconds=estimate.restore_seconds,
@@ -170,13 +176,13 @@ class ReadinessReasonDocument(JsonDocument):
     """One of the reasons for a readiness verdict."""
 
     code: str
-    weight: Weight
+    weight: ReadinessSeverity
     summary: str
     next_step: str
 
     @classmethod
     def of(cls, reason: ReadinessReason) -> Self:
-        return cls(code=reason.code, weight=reason.weight, summary=reason.summary, next_step=reason.next_step)
+        return cls(code=reason.code, weight=reason.severity, summary=reason.summary, next_step=reason.next_step)
 
 
 class ReadinessDocument(JsonDocument):
@@ -184,14 +190,14 @@ class ReadinessDocument(JsonDocument):
 
     version: int = 1
     cluster: str
-    recoverable: Recoverable
+    recoverable: ReadinessVerdict
     summary: str
     exit_status: int
     judged_at: ExactTimestamp
     as_of: ExactTimestamp | None
     snapshot_id: str | None
     snapshot_taken_at: ExactTimestamp | None
-    snapshot_level: ProofLevel | None
+    snapshot_level: VerificationLevel | None
     loss_seconds: Duration | None
     loss_at_worst_seconds: Duration | None
     estimate: RecoveryEstimateDocument | None
@@ -202,10 +208,10 @@ class ReadinessDocument(JsonDocument):
         snapshot = readiness.source
         return cls(
             cluster=readiness.cluster,
-            recoverable=readiness.answer,
+            recoverable=readiness.verdict,
             summary=readiness.summary,
-            exit_status=readiness.answer.exit_status,
-            judged_at=readiness.judged_at,
+            exit_status=readiness.verdict.exit_status,
+            judged_at=readiness.evaluated_at,
             as_of=readiness.as_of,
             snapshot_id=None if snapshot is None else str(snapshot.id),
             snapshot_taken_at=None if snapshot is None else snapshot.taken_at,

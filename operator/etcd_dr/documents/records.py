@@ -14,19 +14,19 @@ from pydantic import Field
 
 from etcd_dr.documents.base import JsonDocument
 from etcd_dr.domain.auth_users import KnownUsers
-from etcd_dr.domain.cluster_content import ClusterContent
+from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.left_behind import ClosedWebhook, KeptNode, KubernetesLeft
+from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.expectations import Expectations
-from etcd_dr.domain.nodes.keys import KeyFile, NodeFiles
-from etcd_dr.domain.nodes.surroundings import Difference
+from etcd_dr.domain.nodes.keys import KeyFile, NodeFingerprints
 from etcd_dr.domain.snapshots.manifest import (
     CompanionEntry,
     CompanionsFacts,
     ComparedChanges,
     DatabaseFacts,
+    ExternalBackupLocation,
     KeyFileTrial,
-    LateTime,
+    LatePeriod,
     Manifest,
     MisrecordedEntry,
     MissingCompanion,
@@ -34,18 +34,18 @@ from etcd_dr.domain.snapshots.manifest import (
     StageFacts,
     StoredHashKv,
     TopologyMember,
-    WatchedFile,
 )
-from etcd_dr.domain.snapshots.pin import KeyFall, Pin
-from etcd_dr.domain.snapshots.proof import (
-    DrilledMoment,
+from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
+from etcd_dr.domain.snapshots.verification import (
     DrillRecord,
     HashKvWitness,
-    Proof,
-    ProofLevel,
-    ProofOrigin,
-    ProofResult,
+    PointInTimeDrillResult,
+    Verification,
+    VerificationLevel,
+    VerificationOrigin,
+    VerificationResult,
 )
+from etcd_dr.domain.stale_state import BlockingWebhook, RecordedNode, StaleKubernetesState
 from etcd_dr.domain.usage import UsageRow, UsageTable
 
 
@@ -67,7 +67,7 @@ class NodeFilesDocument(JsonDocument):
     flags: Mapping[str, tuple[str, ...]]
 
     @classmethod
-    def of(cls, files: NodeFiles) -> Self:
+    def of(cls, files: NodeFingerprints) -> Self:
         return cls(
             node=files.node,
             token_keys=tuple(map(NodeKeyFileDocument.of, files.token_keys)),
@@ -92,7 +92,7 @@ class RegisteredNodeDocument(JsonDocument):
     addresses: tuple[str, ...]
 
     @classmethod
-    def of(cls, node: KeptNode) -> Self:
+    def of(cls, node: RecordedNode) -> Self:
         return cls(name=node.name, addresses=node.addresses)
 
 
@@ -104,7 +104,7 @@ class FailClosedWebhookDocument(JsonDocument):
     is_missing: bool
 
     @classmethod
-    def of(cls, webhook: ClosedWebhook) -> Self:
+    def of(cls, webhook: BlockingWebhook) -> Self:
         return cls(
             kind=webhook.kind,
             configuration=webhook.configuration,
@@ -120,7 +120,7 @@ class KubernetesLeftoversDocument(JsonDocument):
     webhooks: tuple[FailClosedWebhookDocument, ...]
 
     @classmethod
-    def of(cls, leftovers: KubernetesLeft) -> Self:
+    def of(cls, leftovers: StaleKubernetesState) -> Self:
         return cls(
             addresses=leftovers.addresses,
             nodes=tuple(map(RegisteredNodeDocument.of, leftovers.nodes)),
@@ -133,7 +133,7 @@ class ClusterContentDocument(JsonDocument):
     records: tuple[str, ...]
 
     @classmethod
-    def of(cls, content: ClusterContent) -> Self:
+    def of(cls, content: ClusterFingerprint) -> Self:
         return cls(namespaces=content.namespaces, records=content.records)
 
 
@@ -163,7 +163,7 @@ class EnvironmentDifferenceDocument(JsonDocument):
     hinders: bool
 
     @classmethod
-    def of(cls, difference: Difference) -> Self:
+    def of(cls, difference: EnvironmentDifference) -> Self:
         return cls(
             code=difference.code,
             summary=difference.summary,
@@ -195,12 +195,12 @@ class DrilledRestorePointDocument(JsonDocument):
     revision: int
     at: datetime | None
     changes: int
-    result: ProofResult
+    result: VerificationResult
     detail: str
     compared_with: str | None
 
     @classmethod
-    def of(cls, restore_point: DrilledMoment) -> Self:
+    def of(cls, restore_point: PointInTimeDrillResult) -> Self:
         return cls(
             revision=restore_point.revision,
             at=restore_point.at,
@@ -234,10 +234,10 @@ class DrillRecordDocument(JsonDocument):
 
 
 class VerificationDocument(JsonDocument):
-    level: ProofLevel
-    result: ProofResult
+    level: VerificationLevel
+    result: VerificationResult
     at: datetime
-    made_from: ProofOrigin
+    made_from: VerificationOrigin
     detail: str
     tool_version: str
     plain_digest: Digest | None
@@ -248,7 +248,7 @@ class VerificationDocument(JsonDocument):
     expects: ExpectedEnvironmentDocument | None
 
     @classmethod
-    def of(cls, verification: Proof) -> Self:
+    def of(cls, verification: Verification) -> Self:
         return cls(
             level=verification.level,
             result=verification.result,
@@ -273,7 +273,7 @@ class KeyCountDropDocument(JsonDocument):
     namespaces: tuple[str, ...]
 
     @classmethod
-    def of(cls, drop: KeyFall) -> Self:
+    def of(cls, drop: KeyCountDrop) -> Self:
         return cls(
             keys_before=drop.keys_before,
             before_at=drop.before_at,
@@ -474,7 +474,7 @@ class ExternalFileLocationDocument(JsonDocument):
     modified_at: datetime
 
     @classmethod
-    def of(cls, file: WatchedFile) -> Self:
+    def of(cls, file: ExternalBackupLocation) -> Self:
         return cls(store=file.store, name=file.name, size_bytes=file.size_bytes, modified_at=file.modified_at)
 
 
@@ -483,7 +483,7 @@ class UploadDelayDocument(JsonDocument):
     until: datetime
 
     @classmethod
-    def of(cls, delay: LateTime) -> Self:
+    def of(cls, delay: LatePeriod) -> Self:
         return cls(since=delay.since, until=delay.until)
 
 

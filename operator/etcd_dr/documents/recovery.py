@@ -11,18 +11,18 @@ from pydantic import Field
 
 from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.owners import Owner, OwnerState
+from etcd_dr.domain.nodes.owners import OwnerState, OwningController
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
+    CurrentClusterState,
     MemberAssessment,
     MemberVerdict,
-    Present,
     QuorumStatus,
-    Statement,
+    UserDeclaration,
 )
-from etcd_dr.domain.recovery.candidate import Candidate, LogMoment, NodeEffect, Way
-from etcd_dr.domain.recovery.discarded_writes import GivenUp
-from etcd_dr.domain.recovery.histories import History, histories
+from etcd_dr.domain.recovery.candidate import Candidate, LogRestorePoint, NodeEffect, RecoveryMethod
+from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
+from etcd_dr.domain.recovery.histories import DataHistory, list_histories
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.report import RecoveryReport
@@ -38,7 +38,7 @@ class AssessedMemberDocument(JsonDocument):
     is_voter: bool
     verdict: MemberVerdict
     evidence: tuple[str, ...]
-    statement: Statement | None
+    statement: UserDeclaration | None
     contradiction: str
     cause: Cause
     revision: int | None
@@ -57,7 +57,7 @@ class AssessedMemberDocument(JsonDocument):
             is_voter=member.is_voter,
             verdict=member.verdict,
             evidence=member.evidence,
-            statement=member.statement,
+            statement=member.declaration,
             contradiction=member.contradiction,
             cause=member.cause,
             revision=member.revision,
@@ -82,16 +82,16 @@ class OwningControllerDocument(JsonDocument):
     say: str
 
     @classmethod
-    def of(cls, owner: Owner) -> Self:
+    def of(cls, owner: OwningController) -> Self:
         return cls(
             name=owner.name,
             title=owner.title,
             harm=owner.harm,
             state=owner.state,
-            pause=owner.pause,
-            wake=owner.wake,
-            why_unknown=owner.why_unknown,
-            say=owner.say,
+            pause=owner.pause_commands,
+            wake=owner.resume_commands,
+            why_unknown=owner.unknown_reason,
+            say=owner.confirm_command,
         )
 
 
@@ -105,7 +105,7 @@ class DataHistoryDocument(JsonDocument):
     is_serving: bool
 
     @classmethod
-    def of(cls, history: History) -> Self:
+    def of(cls, history: DataHistory) -> Self:
         return cls(
             cluster_id=history.cluster_id,
             members=history.members,
@@ -118,7 +118,7 @@ class DataHistoryDocument(JsonDocument):
 class CandidateDocument(JsonDocument):
     """A recovery method with its prerequisites and expected data loss."""
 
-    way: Way
+    way: RecoveryMethod
     target: str
     summary: str
     reasons: tuple[str, ...]
@@ -127,8 +127,8 @@ class CandidateDocument(JsonDocument):
     loss: Loss
     expected_seconds: float | None
     effects: tuple[NodeEffect, ...]
-    moment: LogMoment | None = Field(exclude_if=lambda value: value is None)
-    given_up: GivenUp | None = Field(exclude_if=lambda value: value is None)
+    moment: LogRestorePoint | None = Field(exclude_if=lambda value: value is None)
+    given_up: DiscardedWrites | None = Field(exclude_if=lambda value: value is None)
     needs_hands: tuple[str, ...]
     needs: list[str]
     because: tuple[str, ...]
@@ -187,16 +187,16 @@ class AssessmentDocument(JsonDocument):
             cluster_id=assessment.cluster_id,
             standing=assessment.quorum,
             reason=assessment.reason,
-            would_tell=assessment.would_tell,
+            would_tell=assessment.diagnostic_steps,
             etcd_version=assessment.etcd_version,
-            highest_revision_seen=assessment.highest_revision_seen,
+            highest_revision_seen=assessment.highest_observed_revision,
             last_alive_at=assessment.last_alive_at,
             notes=assessment.notes,
-            dispute=assessment.dispute,
+            dispute=assessment.data_conflict,
             members=[AssessedMemberDocument.of(member) for member in assessment.members],
-            urgent=assessment.urgent,
+            urgent=assessment.urgent_actions,
             owners=[OwningControllerDocument.of(owner) for owner in assessment.owners],
-            histories=[DataHistoryDocument.of(history) for history in histories(assessment)],
+            histories=[DataHistoryDocument.of(history) for history in list_histories(assessment)],
             candidates=[CandidateDocument.of(candidate) for candidate in candidates],
         )
 
@@ -210,8 +210,10 @@ class CurrentQuorumDocument(JsonDocument):
     next_step: str
 
     @classmethod
-    def of(cls, current: Present) -> Self:
-        return cls(seen_at=current.seen_at, standing=current.quorum, reason=current.reason, next_step=current.next_step)
+    def of(cls, current: CurrentClusterState) -> Self:
+        return cls(
+            seen_at=current.observed_at, standing=current.quorum, reason=current.reason, next_step=current.next_step
+        )
 
 
 class UnencryptedCopyDocument(JsonDocument):
@@ -227,7 +229,7 @@ class RecoveryOutcomeDocument(JsonDocument):
 
     recovery_id: str
     cluster: str
-    way: Way
+    way: RecoveryMethod
     state: RecoveryState
     plan_digest: str
     warnings: tuple[str, ...]
@@ -314,11 +316,11 @@ class RecoveryStatusDocument(JsonDocument):
         return cls(
             recovery_id=status.recovery_id,
             cluster=status.cluster,
-            way=status.way,
+            way=status.method,
             state=status.state,
             plan_digest=status.plan_digest,
-            made_by=status.made_by,
-            begun_at=status.begun_at,
+            made_by=status.created_by,
+            begun_at=status.started_at,
             ended_at=status.ended_at,
             journal_lag=status.lag,
             lock=RecoveryLockDocument.of(status.lock) if status.lock else None,

@@ -11,7 +11,7 @@ from typing import Any, Self
 from pydantic import Field, SerializerFunctionWrapHandler, model_serializer
 
 from etcd_dr.documents.base import JsonDocument, Number, Timestamp
-from etcd_dr.domain.operator.requests import DrillAnswer, ProofLine, SnapshotAnswer
+from etcd_dr.domain.operator.requests import DrillRequestResult, RequestCheckSummary, SnapshotRequestResult
 
 
 class _ResourceListItem(JsonDocument):
@@ -29,7 +29,7 @@ class SnapshotResourceVerification(_ResourceListItem):
     detail: str
 
     @classmethod
-    def of(cls, verification: ProofLine) -> Self:
+    def of(cls, verification: RequestCheckSummary) -> Self:
         return cls(level=verification.name, result=verification.result, at=verification.at, detail=verification.detail)
 
 
@@ -49,7 +49,7 @@ class SnapshotResourceResult(JsonDocument):
     proofs: list[SnapshotResourceVerification] | None = None
 
     @classmethod
-    def of(cls, snapshot: SnapshotAnswer) -> Self:
+    def of(cls, snapshot: SnapshotRequestResult) -> Self:
         return cls(
             snapshot_id=snapshot.snapshot_id,
             taken_at=snapshot.taken_at,
@@ -73,7 +73,7 @@ class DrillResourceCheck(_ResourceListItem):
     detail: str
 
     @classmethod
-    def of(cls, check: ProofLine) -> Self:
+    def of(cls, check: RequestCheckSummary) -> Self:
         return cls(name=check.name, result=check.result, detail=check.detail)
 
 
@@ -88,7 +88,7 @@ class DrillResourceResult(JsonDocument):
     checks: list[DrillResourceCheck] | None = None
 
     @classmethod
-    def of(cls, drill: DrillAnswer) -> Self:
+    def of(cls, drill: DrillRequestResult) -> Self:
         return cls(
             snapshot_id=drill.snapshot_id,
             result=drill.result,

@@ -9,7 +9,7 @@ from etcd_dr.documents.changes import TimeRangeDocument
 from etcd_dr.documents.records import PinDocument
 from etcd_dr.documents.snapshots import HiddenSnapshotDocument, SnapshotDocument
 from etcd_dr.domain.changes.retention import SegmentRemoval
-from etcd_dr.domain.retention.policy import KeepReason, ReasonCode, RetentionDecision
+from etcd_dr.domain.retention.policy import RetentionDecision, RetentionReason, RetentionReasonCode
 
 
 class SnapshotPinDocument(JsonDocument):
@@ -25,11 +25,11 @@ class SnapshotUnpinDocument(JsonDocument):
 
 
 class RetentionReasonDocument(JsonDocument):
-    code: ReasonCode
+    code: RetentionReasonCode
     detail: str
 
     @classmethod
-    def of(cls, reason: KeepReason) -> Self:
+    def of(cls, reason: RetentionReason) -> Self:
         return cls(code=reason.code, detail=reason.detail)
 
 
@@ -67,7 +67,7 @@ class SegmentRemovalDocument(JsonDocument):
     @classmethod
     def of(cls, removal: SegmentRemoval) -> Self:
         return cls(
-            stretch=str(removal.stretch),
+            stretch=str(removal.recording_id),
             until=removal.segments[-1].name.until,
             segments=len(removal.segments),
             size_bytes=removal.size_bytes,

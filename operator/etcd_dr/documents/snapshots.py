@@ -5,22 +5,22 @@ from __future__ import annotations
 from typing import Self
 
 from etcd_dr.documents.base import JsonDocument, Timestamp
-from etcd_dr.domain.signatures import Standing, Vouching
-from etcd_dr.domain.snapshots.catalogue import UncommittedEntry, UnreadableEntry, VanishedSnapshot
+from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
+from etcd_dr.domain.snapshots.catalog import UncommittedEntry, UnreadableEntry, VanishedSnapshot
 from etcd_dr.domain.snapshots.cautions import Caution, CautionKind
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
 from etcd_dr.domain.snapshots.keys import NeededKey
-from etcd_dr.domain.snapshots.proof import ProofLevel
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
+from etcd_dr.domain.snapshots.verification import VerificationLevel
 
 
 class SignatureDocument(JsonDocument):
-    standing: Standing
+    standing: SignatureStatus
     signer: str | None
 
     @classmethod
-    def of(cls, check: Vouching) -> Self:
-        return cls(standing=check.standing, signer=check.signed_by)
+    def of(cls, check: SignatureCheck) -> Self:
+        return cls(standing=check.status, signer=check.signed_by)
 
 
 class SnapshotDocument(JsonDocument):
@@ -36,7 +36,7 @@ class SnapshotDocument(JsonDocument):
     all_records: int
     database_bytes: int
     stored_bytes: int
-    level: ProofLevel | None
+    level: VerificationLevel | None
     is_proven: bool
     is_damaged: bool
     data: DataPresence
@@ -60,14 +60,14 @@ class SnapshotDocument(JsonDocument):
             database_bytes=snapshot.summary.database_bytes,
             stored_bytes=snapshot.summary.stored_size_bytes,
             level=snapshot.level,
-            is_proven=snapshot.is_proven,
+            is_proven=snapshot.is_verified,
             is_damaged=snapshot.is_damaged,
             data=snapshot.data,
             is_pinned=snapshot.is_pinned,
             is_encrypted=snapshot.summary.is_encrypted,
             etcd_version=snapshot.summary.etcd_version,
             member=snapshot.summary.member_name,
-            signature=SignatureDocument.of(snapshot.vouching),
+            signature=SignatureDocument.of(snapshot.signature),
             **subclass_fields,
         )
 
@@ -155,7 +155,7 @@ class NeededKeyDocument(JsonDocument):
             snapshots=key.snapshot_count,
             newest_id=key.newest_id,
             newest_taken_at=key.newest_at,
-            is_at_hand=key.is_at_hand,
+            is_at_hand=key.is_available,
             summary=key.summary,
             next_step=key.next_step,
         )

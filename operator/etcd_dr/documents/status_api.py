@@ -12,15 +12,15 @@ from etcd_dr.documents.readiness import ReadinessDocument
 from etcd_dr.documents.records import UsageRowDocument, VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.documents.upgrades import UpgradeOutlookDocument
-from etcd_dr.domain.changes.recording import KnownChanges
+from etcd_dr.domain.changes.recording import ChangeLogStatus
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.members.quorum import QuorumVerdict
-from etcd_dr.domain.objects.inventory import Vanished
-from etcd_dr.domain.readiness.verdict import Recoverable
-from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState
-from etcd_dr.domain.snapshots.proof import Proof
+from etcd_dr.domain.objects.inventory import NamespaceLoss
+from etcd_dr.domain.readiness.verdict import ReadinessVerdict
+from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
+from etcd_dr.domain.snapshots.mass_deletion import undo_command
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.tripwire import undo_command
+from etcd_dr.domain.snapshots.verification import Verification
 from etcd_dr.domain.usage import UsageTable
 
 
@@ -34,7 +34,7 @@ class ClusterSummaryDocument(JsonDocument):
     """One cluster's entry in the list of clusters."""
 
     cluster: str
-    recoverable: Recoverable
+    recoverable: ReadinessVerdict
     summary: str
     as_of: Timestamp | None
     quorum: QuorumVerdict | None
@@ -82,17 +82,17 @@ class RecordingStatusDocument(JsonDocument):
     gaps: list[TimeRangeDocument]
 
     @classmethod
-    def of(cls, changes: KnownChanges) -> Self:
+    def of(cls, changes: ChangeLogStatus) -> Self:
         return cls(
-            enabled=changes.terms.is_enabled,
-            recorded_here=changes.is_received,
-            as_of=changes.seen_at,
+            enabled=changes.settings.is_enabled,
+            recorded_here=changes.is_receiving,
+            as_of=changes.observed_at,
             covered_until=changes.covered_until,
             revision=None if changes.newest is None else changes.newest.last_revision,
             age_seconds=changes.age,
             waiting_bytes=None if changes.recording is None else changes.recording.waiting_bytes,
             failure=None if changes.failure is None else FailureDocument.of(changes.failure),
-            covered=[CoveredRangeDocument.of(period) for period in changes.times],
+            covered=[CoveredRangeDocument.of(period) for period in changes.windows],
             gaps=[TimeRangeDocument(since=since, until=until) for since, until in changes.gaps],
         )
 
@@ -101,7 +101,7 @@ class ObservedRecoveryDocument(JsonDocument):
     """The status of a recovery that the operator found in the store."""
 
     recovery_id: str
-    state: WatchedState
+    state: MonitoredRecoveryState
     changed_at: Timestamp
     begun_at: Timestamp | None
     by: str
@@ -110,12 +110,12 @@ class ObservedRecoveryDocument(JsonDocument):
     next_step: str
 
     @classmethod
-    def of(cls, recovery: WatchedRecovery) -> Self:
+    def of(cls, recovery: MonitoredRecovery) -> Self:
         return cls(
             recovery_id=recovery.recovery_id,
             state=recovery.state,
             changed_at=recovery.changed_at,
-            begun_at=recovery.begun_at,
+            begun_at=recovery.started_at,
             by=recovery.by,
             step=recovery.step,
             detail=recovery.detail,
@@ -133,7 +133,7 @@ class NamespaceDeletionsDocument(JsonDocument):
     next_step: str
 
     @classmethod
-    def of(cls, deletions: Vanished, *, is_shared_etcd: bool) -> Self:
+    def of(cls, deletions: NamespaceLoss, *, is_shared_etcd: bool) -> Self:
         return cls(
             namespace=deletions.namespace or None,
             is_gone=deletions.is_gone,
@@ -179,7 +179,7 @@ class ClusterDrillDocument(JsonDocument):
     proof: VerificationDocument
 
     @classmethod
-    def of(cls, snapshot: Snapshot, verification: Proof) -> Self:
+    def of(cls, snapshot: Snapshot, verification: Verification) -> Self:
         return cls(snapshot_id=str(snapshot.id), proof=VerificationDocument.of(verification))
 
 
@@ -200,7 +200,7 @@ class ClusterDetailDocument(JsonDocument):
     version: int = 1
     at: Timestamp
     cluster: str
-    recoverable: Recoverable
+    recoverable: ReadinessVerdict
     summary: str
     as_of: Timestamp | None
     quorum: QuorumVerdict | None

@@ -7,11 +7,18 @@ from typing import Self
 from etcd_dr.documents.base import EtcdId, ExactTimestamp, JsonDocument, Seconds
 from etcd_dr.documents.common import FindingDocument
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.health.upgrade_survey import KeptSnapshot, SurveyedMember
-from etcd_dr.domain.nodes.releases import ComingEtcd, minor_text
-from etcd_dr.domain.upgrades.rehearsal import Rehearsal, RehearsalStep
+from etcd_dr.domain.health.upgrade_facts import MemberUpgradeFacts, RollbackSnapshot
+from etcd_dr.domain.nodes.releases import UpgradeTarget, format_minor
+from etcd_dr.domain.upgrades.rehearsal import RehearsalStep, UpgradeRehearsal
 from etcd_dr.domain.upgrades.report import OutlookVerdict, UncheckedUpgradeItem, UpgradeReport
-from etcd_dr.domain.upgrades.standing import MemberVersions, Stage, StandingReport, Way, WayName, format_member
+from etcd_dr.domain.upgrades.status import (
+    MemberVersions,
+    RollbackPath,
+    RollbackPathName,
+    UpgradeStage,
+    UpgradeStatusReport,
+    format_member,
+)
 
 
 class UpgradeTargetDocument(JsonDocument):
@@ -21,8 +28,8 @@ class UpgradeTargetDocument(JsonDocument):
     brought_by: str | None
 
     @classmethod
-    def of(cls, target: ComingEtcd) -> Self:
-        return cls(etcd=str(target), brought_by=target.brought_by or None)
+    def of(cls, target: UpgradeTarget) -> Self:
+        return cls(etcd=str(target), brought_by=target.bundled_with or None)
 
 
 class UpgradeMemberDocument(JsonDocument):
@@ -35,13 +42,13 @@ class UpgradeMemberDocument(JsonDocument):
     seen: list[str]
 
     @classmethod
-    def of(cls, member: SurveyedMember) -> Self:
+    def of(cls, member: MemberUpgradeFacts) -> Self:
         return cls(
             member=member.label,
             id=member.member_id,
             version=None if member.running is None else str(member.running),
             program=member.program or None,
-            seen=member.seen,
+            seen=member.inspected_sources,
         )
 
 
@@ -65,7 +72,7 @@ class UpgradeCheckSnapshotDocument(JsonDocument):
     etcd: str
 
     @classmethod
-    def of(cls, snapshot: KeptSnapshot) -> Self:
+    def of(cls, snapshot: RollbackSnapshot) -> Self:
         return cls(snapshot=snapshot.id, taken_at=snapshot.taken_at, etcd=str(snapshot.version))
 
 
@@ -93,12 +100,14 @@ class UpgradeCheckDocument(JsonDocument):
             severity=report.severity,
             exit_status=report.exit_status,
             summary=report.summary,
-            running=survey.runs,
-            coming=UpgradeTargetDocument.of(survey.coming),
+            running=survey.running_label,
+            coming=UpgradeTargetDocument.of(survey.target),
             members=[UpgradeMemberDocument.of(member) for member in survey.members],
             findings=[FindingDocument.of(finding) for finding in report.findings],
-            not_looked_at=[UncheckedItemDocument.of(item) for item in report.unseen],
-            way_back=None if survey.kept is None else UpgradeCheckSnapshotDocument.of(survey.kept),
+            not_looked_at=[UncheckedItemDocument.of(item) for item in report.unchecked],
+            way_back=None
+            if survey.rollback_snapshot is None
+            else UpgradeCheckSnapshotDocument.of(survey.rollback_snapshot),
             duration_seconds=report.seconds,
         )
 
@@ -119,9 +128,9 @@ class UpgradeOutlookDocument(JsonDocument):
             etcd=outlook.minor,
             verdict=outlook.verdict,
             next_step=outlook.next_step,
-            running=outlook.survey.runs,
+            running=outlook.survey.running_label,
             findings=[FindingDocument.of(finding) for finding in outlook.findings],
-            not_looked_at=[UncheckedItemDocument.of(item) for item in outlook.unseen],
+            not_looked_at=[UncheckedItemDocument.of(item) for item in outlook.unchecked],
         )
 
 
@@ -153,7 +162,7 @@ class UpgradeRehearsalDocument(JsonDocument):
     does_not_prove: str | None
 
     @classmethod
-    def of(cls, rehearsal: Rehearsal) -> Self:
+    def of(cls, rehearsal: UpgradeRehearsal) -> Self:
         return cls(
             cluster=rehearsal.cluster,
             passed=rehearsal.passed,
@@ -161,9 +170,9 @@ class UpgradeRehearsalDocument(JsonDocument):
             source=rehearsal.source,
             release=rehearsal.release,
             steps=[RehearsalStepDocument.of(step) for step in rehearsal.steps],
-            replaced_settings=rehearsal.replaced,
+            replaced_settings=rehearsal.replaced_settings,
             warnings=rehearsal.warnings,
-            does_not_prove=rehearsal.proves_not or None,
+            does_not_prove=rehearsal.limitations or None,
         )
 
 
@@ -180,8 +189,8 @@ class MemberVersionsDocument(JsonDocument):
         return cls(
             member=member.label,
             version=None if member.server is None else str(member.server),
-            cluster_version=None if member.cluster is None else minor_text(member.cluster),
-            storage_version=None if member.storage is None else minor_text(member.storage),
+            cluster_version=None if member.cluster is None else format_minor(member.cluster),
+            storage_version=None if member.storage is None else format_minor(member.storage),
         )
 
 
@@ -193,22 +202,24 @@ class UpgradeStatusSnapshotDocument(JsonDocument):
     etcd: str
 
     @classmethod
-    def of(cls, snapshot: KeptSnapshot) -> Self:
+    def of(cls, snapshot: RollbackSnapshot) -> Self:
         return cls(id=snapshot.id, taken_at=snapshot.taken_at, etcd=str(snapshot.version))
 
 
 class RollbackPathDocument(JsonDocument):
     """A procedure for rolling back an upgrade, and whether it is available."""
 
-    name: WayName
+    name: RollbackPathName
     is_open: bool
     loses: str
     reason: str
     steps: tuple[str, ...]
 
     @classmethod
-    def of(cls, path: Way) -> Self:
-        return cls(name=path.name, is_open=path.is_open, loses=path.loses, reason=path.why, steps=path.steps)
+    def of(cls, path: RollbackPath) -> Self:
+        return cls(
+            name=path.name, is_open=path.is_available, loses=path.data_loss, reason=path.reason, steps=path.steps
+        )
 
 
 class UpgradeStatusDocument(JsonDocument):
@@ -216,7 +227,7 @@ class UpgradeStatusDocument(JsonDocument):
 
     version: int = 1
     cluster: str
-    stage: Stage
+    stage: UpgradeStage
     summary: str
     next_step: str
     cluster_version: str | None
@@ -227,17 +238,19 @@ class UpgradeStatusDocument(JsonDocument):
     ways: list[RollbackPathDocument]
 
     @classmethod
-    def of(cls, report: StandingReport) -> Self:
+    def of(cls, report: UpgradeStatusReport) -> Self:
         progress = report.progress
         return cls(
             cluster=report.cluster,
             stage=progress.stage,
-            summary=report.advice.said,
+            summary=report.advice.summary,
             next_step=report.advice.next_step,
-            cluster_version=None if progress.cluster is None else minor_text(progress.cluster),
+            cluster_version=None if progress.cluster is None else format_minor(progress.cluster),
             members=[MemberVersionsDocument.of(member) for member in progress.members],
-            returned_members={label: list(map(format_member, members)) for label, members in report.returned.items()},
-            back_to=None if report.target is None else minor_text(report.target),
-            kept_snapshot=None if report.kept is None else UpgradeStatusSnapshotDocument.of(report.kept),
-            ways=[RollbackPathDocument.of(path) for path in report.ways],
+            returned_members={label: list(map(format_member, members)) for label, members in report.reappeared.items()},
+            back_to=None if report.target is None else format_minor(report.target),
+            kept_snapshot=None
+            if report.rollback_snapshot is None
+            else UpgradeStatusSnapshotDocument.of(report.rollback_snapshot),
+            ways=[RollbackPathDocument.of(path) for path in report.rollback_paths],
         )

@@ -7,18 +7,18 @@ from typing import Self
 from etcd_dr.documents.base import JsonDocument, Seconds
 from etcd_dr.documents.records import EnvironmentDifferenceDocument, KeyFileCheckDocument, VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument, UnreadableEntryDocument
-from etcd_dr.domain.snapshots.proof import DrillCheck, Proof, ProofLevel, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import DrillCheck, Verification, VerificationLevel, VerificationResult
 
 
 class SkippedVerificationDocument(JsonDocument):
-    level: ProofLevel
+    level: VerificationLevel
     code: str
     reason: str
 
 
 class ChangeLogVerificationDocument(JsonDocument):
-    result: ProofResult
+    result: VerificationResult
     detail: str
     behind: str
     changes: int
@@ -30,7 +30,7 @@ class VerifiedSnapshotDocument(JsonDocument):
     proofs: tuple[VerificationDocument, ...]
     not_made: tuple[SkippedVerificationDocument, ...]
     not_recorded: str | None
-    companions: ProofResult | None
+    companions: VerificationResult | None
     duration_seconds: Seconds
     key_files: tuple[KeyFileCheckDocument, ...]
     changes: ChangeLogVerificationDocument | None
@@ -69,7 +69,7 @@ class ListedDrillDocument(JsonDocument):
     proof: VerificationDocument
 
     @classmethod
-    def of(cls, snapshot: Snapshot, verification: Proof) -> Self:
+    def of(cls, snapshot: Snapshot, verification: Verification) -> Self:
         return cls(snapshot=SnapshotDocument.of(snapshot), proof=VerificationDocument.of(verification))
 
 

@@ -10,12 +10,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from enum import StrEnum
 
-from etcd_dr.domain.protobuf import encoded_field, message_of
+from etcd_dr.domain.protobuf import encode_field, parse_protobuf
 from etcd_dr.domain.records import StoredRecord
 
-HASH_BYTES = 60
+BCRYPT_HASH_BYTES = 60
 """The size of a bcrypt hash. Because the size is fixed, a hash can be replaced without moving any pages."""
-MAX_NAMES = 20
+MAX_USER_NAMES = 20
 """The maximum number of user names in a manifest. etcd may have thousands of users."""
 # Field numbers of authpb.User (api/authpb/auth.proto).
 _NAME = 1
@@ -52,21 +52,21 @@ class StoredUser:
     """
 
     name: str
-    password: bytes = field(repr=False)
+    password_hash: bytes = field(repr=False)
     offset: int
 
 
-def read_user(value: bytes, offset: int) -> StoredUser:
+def parse_stored_user(value: bytes, offset: int) -> StoredUser:
     """Parse the user record that starts at byte `offset`. Raises MalformedProtobuf if the record is invalid."""
-    byte_fields = message_of(value).texts
+    byte_fields = parse_protobuf(value).byte_strings
     password_hash = byte_fields.get(_PASSWORD, b"")
-    if len(password_hash) != HASH_BYTES:  # Not a bcrypt hash, so no password can match it.
+    if len(password_hash) != BCRYPT_HASH_BYTES:  # Not a bcrypt hash, so no password can match it.
         password_hash = b""
-    hash_offset = value.index(encoded_field(_PASSWORD, password_hash)) + 2 if password_hash else 0
+    hash_offset = value.index(encode_field(_PASSWORD, password_hash)) + 2 if password_hash else 0
     return StoredUser(byte_fields.get(_NAME, b"").decode(errors="replace"), password_hash, offset + hash_offset)
 
 
-def known_users(users: Sequence[StoredUser], *, login: str = "", result: LoginResult | None = None) -> KnownUsers:
+def summarize_users(users: Sequence[StoredUser], *, login: str = "", result: LoginResult | None = None) -> KnownUsers:
     """Summarize the users for a manifest, without their password hashes."""
-    names = sorted(user.name for user in users if user.password)
-    return KnownUsers(names=tuple(names[:MAX_NAMES]), count=len(names), login=login, result=result or "")
+    names = sorted(user.name for user in users if user.password_hash)
+    return KnownUsers(names=tuple(names[:MAX_USER_NAMES]), count=len(names), login=login, result=result or "")

@@ -9,68 +9,68 @@ from __future__ import annotations
 
 from datetime import datetime, timedelta
 
-from etcd_dr.domain.text import age, duration, moment
+from etcd_dr.domain.text import format_age, format_duration, format_timestamp
 from etcd_dr.hints import ShellCommand, hint
 
-MOST_SKEW = timedelta(minutes=5)
+MAX_CLOCK_SKEW = timedelta(minutes=5)
 """The largest tolerated difference between two clocks. Kerberos uses the same limit."""
-IN_STEP = timedelta(seconds=3)
+MAX_SYNCED_CLOCK_SKEW = timedelta(seconds=3)
 """The largest expected difference between NTP-synchronized clocks, including rounding to seconds.
 
 A larger discrepancy means that a clock was stepped. Schedules and timestamps with one-second precision use this limit.
 """
-_A_LEAP = timedelta(days=2)
+_MAX_PLAUSIBLE_CLOCK_ERROR = timedelta(days=2)
 """The largest error that drift or a wrong time zone can explain. A larger error suggests that a clock was never set."""
-COMPARE_CLOCKS = hint(
+CHECK_CLOCKS_HINT = hint(
     "Check the clocks on this machine and on the machine that wrote the record, and correct any clock skew. Run "
     "this command on both machines:",
     ShellCommand("timedatectl"),
 )
 
 
-def is_ahead(recorded_at: datetime, *, now: datetime, skew: timedelta = MOST_SKEW) -> bool:
+def is_in_future(recorded_at: datetime, *, now: datetime, skew: timedelta = MAX_CLOCK_SKEW) -> bool:
     """Return whether a timestamp is in the future by more than the tolerated clock skew."""
     return recorded_at - now > skew
 
 
 def time_since(recorded_at: datetime, *, now: datetime) -> timedelta | None:
     """Return the non-negative time since a timestamp, or None if it is too far in the future to be correct."""
-    return None if is_ahead(recorded_at, now=now) else max(now - recorded_at, timedelta(0))
+    return None if is_in_future(recorded_at, now=now) else max(now - recorded_at, timedelta(0))
 
 
-def believed(recorded_at: datetime, *, stored_at: datetime, now: datetime) -> datetime:
+def correct_for_clock_skew(recorded_at: datetime, *, stored_at: datetime, now: datetime) -> datetime:
     """Return a record's timestamp, or the store's modification time if the writer's clock was evidently fast.
 
     If both times are in the future, the local clock may be slow instead, so the record's timestamp is kept.
     """
-    return stored_at if is_ahead(recorded_at, now=now) and not is_ahead(stored_at, now=now) else recorded_at
+    return stored_at if is_in_future(recorded_at, now=now) and not is_in_future(stored_at, now=now) else recorded_at
 
 
-def likely_wrong(recorded_at: datetime, *, others: datetime | None, now: datetime) -> str:
+def diagnose_clock_skew(recorded_at: datetime, *, oldest_other: datetime | None, now: datetime) -> str:
     """Describe which clock is probably wrong when a snapshot's timestamp is in the future.
 
     `oldest_other` is the oldest other known timestamp. If it is also in the future, the local clock is the likely
     cause.
     """
-    if others is None or is_ahead(others, now=now):
+    if oldest_other is None or is_in_future(oldest_other, now=now):
         return "this machine's clock is probably slow"
-    if recorded_at - now > _A_LEAP:
+    if recorded_at - now > _MAX_PLAUSIBLE_CLOCK_ERROR:
         return "the clock was probably wrong on the machine that took the snapshot"
     return "either this machine's clock is slow, or the clock was fast on the machine that took the snapshot"
 
 
-def ago(recorded_at: datetime, *, now: datetime) -> str:
+def format_time_ago(recorded_at: datetime, *, now: datetime) -> str:
     """Format an age such as `5m ago`. For a future time, return the timestamp with a note about clock skew."""
-    if is_ahead(recorded_at, now=now):
-        return f"at {moment(recorded_at)} (in the future, which indicates clock skew)"
-    return f"{age(min(recorded_at, now), now=now)} ago"
+    if is_in_future(recorded_at, now=now):
+        return f"at {format_timestamp(recorded_at)} (in the future, which indicates clock skew)"
+    return f"{format_age(min(recorded_at, now), now=now)} ago"
 
 
-def table_age(recorded_at: datetime, *, now: datetime) -> str:
+def format_table_age(recorded_at: datetime, *, now: datetime) -> str:
     """Format an age for a table cell, such as `5m`, or return `unknown` for a future time."""
-    return "unknown" if is_ahead(recorded_at, now=now) else age(min(recorded_at, now), now=now)
+    return "unknown" if is_in_future(recorded_at, now=now) else format_age(min(recorded_at, now), now=now)
 
 
-def ahead_words(recorded_at: datetime, *, now: datetime) -> str:
+def describe_future_time(recorded_at: datetime, *, now: datetime) -> str:
     """Describe a future timestamp and how far it is ahead of the local clock."""
-    return f"{moment(recorded_at)}, {duration(recorded_at - now)} ahead of this machine's clock ({moment(now)})"
+    return f"{format_timestamp(recorded_at)}, {format_duration(recorded_at - now)} ahead of this machine's clock ({format_timestamp(now)})"

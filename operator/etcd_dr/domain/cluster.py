@@ -10,9 +10,9 @@ from dataclasses import dataclass
 
 DEFAULT_QUOTA_BYTES = 2 << 30
 """etcd's default database size limit (server/embed/config.go). kubeadm and Talos do not override it."""
-FEWEST_WITH_TOLERANCE = 3
+MIN_FAULT_TOLERANT_VOTERS = 3
 """The smallest number of voters that can tolerate a failure."""
-NEARLY_FULL = 0.95
+NEARLY_FULL_RATIO = 0.95
 """The fraction of the quota at which a database is treated as full, because it is about to raise the NOSPACE alarm."""
 
 
@@ -21,15 +21,15 @@ def outgrows_default_quota(size_bytes: int, *, snapshot_bytes: int) -> bool:
 
     If the snapshot was already that large, the cluster must have a larger quota, so the result is False.
     """
-    return snapshot_bytes < DEFAULT_QUOTA_BYTES * NEARLY_FULL <= size_bytes
+    return snapshot_bytes < DEFAULT_QUOTA_BYTES * NEARLY_FULL_RATIO <= size_bytes
 
 
-def id_text(value: int) -> str:
+def format_etcd_id(value: int) -> str:
     """Format an etcd ID as etcdctl does, in lowercase hexadecimal without leading zeros."""
     return f"{value:x}"
 
 
-def parse_id_text(text: str | None) -> int | None:
+def parse_etcd_id(text: str | None) -> int | None:
     """Parse a hexadecimal etcd ID from untrusted input, or return None if it is invalid."""
     digits = text or ""
     return int(digits, 16) if 0 < len(digits) <= 16 and set(digits) <= set("0123456789abcdef") else None
@@ -58,7 +58,7 @@ class Member:
     @property
     def label(self) -> str:
         """The member's name, or its ID if it never started."""
-        return self.name or id_text(self.id)
+        return self.name or format_etcd_id(self.id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,7 +120,7 @@ class MemberStatus:
     def is_leader(self) -> bool:
         return self.leader_id == self.member_id and self.leader_id != 0
 
-    def revisions_behind(self, other: MemberStatus) -> int:
+    def revision_lag(self, other: MemberStatus) -> int:
         """Return the number of revisions by which this member lags `other`.
 
         The result is capped at the lag in raft entries, because a revision bump skips revisions without writing them.

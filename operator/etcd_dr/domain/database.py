@@ -11,11 +11,11 @@ from enum import StrEnum
 from typing import Self
 
 from etcd_dr.domain.cluster import Alarm, Member
-from etcd_dr.domain.protobuf import Malformed, message_of, varint
+from etcd_dr.domain.protobuf import MalformedProtobuf, decode_varint, parse_protobuf
 from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 from etcd_dr.domain.usage import Usage
 
-DATABASE = "member/snap/db"
+MEMBER_DATABASE_PATH = "member/snap/db"
 """The path of a member's database, relative to its data directory."""
 NEVER_COMPACTED = -1
 _KEY_TAG = 0x0A  # The key is field 1 (kv.proto), which etcd writes first.
@@ -56,23 +56,23 @@ class KeyVersion:
 
         A tombstone contains only the key, so the caller must pass its revision as `deleted_at`.
         """
-        message = message_of(record)
-        key = message.texts.get(1, b"")
+        message = parse_protobuf(record)
+        key = message.byte_strings.get(1, b"")
         numbers = message.integers
         if deleted_at is not None:
             return cls(key, deleted_at, None)
-        return cls(key, numbers.get(3, 0), message.texts.get(5, b""), numbers.get(2, 0), numbers.get(4, 0))
+        return cls(key, numbers.get(3, 0), message.byte_strings.get(5, b""), numbers.get(2, 0), numbers.get(4, 0))
 
 
-def key_of(record: bytes | memoryview) -> bytes:
+def parse_record_key(record: bytes | memoryview) -> bytes:
     """Return the key of an already validated mvccpb.KeyValue record, or empty bytes if it has no key."""
     if not record or record[0] != _KEY_TAG:
         return b""
     if (size := record[1]) < 0x80:
         return bytes(record[2 : 2 + size])
     try:
-        size, offset = varint(record, 1)
-    except Malformed:
+        size, offset = decode_varint(record, 1)
+    except MalformedProtobuf:
         return b""
     return bytes(record[offset : offset + size])
 
@@ -93,7 +93,7 @@ class Damage:
     """
 
     code: str
-    where: str
+    location: str
     detail: str
     severity: DamageSeverity = DamageSeverity.ERROR
 

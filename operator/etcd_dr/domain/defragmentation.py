@@ -7,11 +7,11 @@ from typing import Literal
 
 from pydantic import AwareDatetime
 
-from etcd_dr.domain.clock_skew import is_ahead
+from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.records import StoredRecord
-from etcd_dr.domain.text import size
+from etcd_dr.domain.text import format_size
 
-_LONGEST = timedelta(minutes=30)  # The record is unsigned, so its duration cannot be trusted.
+_MAX_DURATION = timedelta(minutes=30)  # The record is unsigned, so its duration cannot be trusted.
 
 
 class Defragmentation(StoredRecord):
@@ -38,11 +38,11 @@ class Defragmentation(StoredRecord):
     def summary(self) -> str:
         if self.after_bytes is None:
             return f"{self.member}: failed: {self.failure}"
-        change = f"{size(self.before_bytes)} to {size(self.after_bytes)}"
-        return f"{self.member}: defragmented from {change} in {self.seconds:.1f} s, {size(self.freed_bytes or 0)} freed"
+        change = f"{format_size(self.before_bytes)} to {format_size(self.after_bytes)}"
+        return f"{self.member}: defragmented from {change} in {self.seconds:.1f} s, {format_size(self.freed_bytes or 0)} freed"
 
 
-class UpkeepRecord(StoredRecord):
+class MaintenanceRecord(StoredRecord):
     """This record is written before and after each member is defragmented.
 
     It is not signed, because a forged record can do no more than delay snapshots, recoveries and other
@@ -61,10 +61,10 @@ class UpkeepRecord(StoredRecord):
         An entry that has exceeded its time limit is ignored, because the process that wrote it may have crashed.
         """
         current = self.under_way
-        if current is None or is_ahead(current.begun_at, now=now):
+        if current is None or is_in_future(current.begun_at, now=now):
             return None
         elapsed_seconds = (now - current.begun_at).total_seconds()
-        return current if elapsed_seconds < min(current.seconds, _LONGEST.total_seconds()) else None
+        return current if elapsed_seconds < min(current.seconds, _MAX_DURATION.total_seconds()) else None
 
-    def last_of(self, member_id: str) -> Defragmentation | None:
+    def last_for_member(self, member_id: str) -> Defragmentation | None:
         return next((entry for entry in self.defragmented if entry.member_id == member_id), None)

@@ -7,7 +7,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
-LEFT_BY_34 = (
+ETCDCTL_34_RESTORE_WARNING = (
     "etcdctl 3.4 does not remove the old members from the restored database. Before you upgrade to etcd 3.6, start "
     "each member once with etcd 3.5.26 or a later 3.5 release"
 )
@@ -35,10 +35,10 @@ class EtcdVersion:
     @property
     def learner_serves_snapshots(self) -> bool:
         """Whether learners serve the Snapshot RPC, which they do since 3.5.0 and 3.4.28 (etcd #12890)."""
-        return self >= EtcdVersion(3, 5, 0) or self._is_in_line(4, since=28)
+        return self >= EtcdVersion(3, 5, 0) or self._has_patch(4, since=28)
 
     @property
-    def may_send_another_file(self) -> bool:
+    def has_snapshot_reopen_bug(self) -> bool:
         """Whether a snapshot can be corrupt if the database file is replaced while the snapshot is taken.
 
         bbolt before 1.3.12 and 1.4.3 reopens the file by path (Tx.WriteTo), so it may send pages of the new file. The
@@ -51,19 +51,19 @@ class EtcdVersion:
         return first_fixed is None or self.patch < first_fixed
 
     @property
-    def minor_line(self) -> tuple[int, int]:
+    def major_minor(self) -> tuple[int, int]:
         """The major and minor version. Servers and tools with the same minor version have compatible files."""
         return (self.major, self.minor)
 
     @property
     def can_bump(self) -> bool:
         """Whether `snapshot restore` supports --bump-revision and --mark-compacted (etcd #16029)."""
-        return self >= EtcdVersion(3, 6, 0) or self._is_in_line(4, since=27) or self._is_in_line(5, since=10)
+        return self >= EtcdVersion(3, 6, 0) or self._has_patch(4, since=27) or self._has_patch(5, since=10)
 
     @property
-    def clears_member_list(self) -> bool:
+    def repairs_member_list(self) -> bool:
         """Whether a member repairs the member list in its database at startup (etcd #20967)."""
-        return self._is_in_line(5, since=26)
+        return self._has_patch(5, since=26)
 
     @property
     def may_lose_events(self) -> bool:
@@ -72,14 +72,14 @@ class EtcdVersion:
         This can happen after a compaction (etcd #17529), at the compaction revision (#19179), and after the member
         receives a snapshot from the leader (#15271).
         """
-        return self < EtcdVersion(3, 6, 0) and not (self._is_in_line(4, since=36) or self._is_in_line(5, since=18))
+        return self < EtcdVersion(3, 6, 0) and not (self._has_patch(4, since=36) or self._has_patch(5, since=18))
 
     @property
     def has_etcdutl(self) -> bool:
         """Whether the release includes `etcdutl`. Earlier releases restore snapshots with `etcdctl`."""
         return self >= EtcdVersion(3, 5, 0)
 
-    def _is_in_line(self, minor: int, *, since: int) -> bool:
+    def _has_patch(self, minor: int, *, since: int) -> bool:
         return (self.major, self.minor) == (3, minor) and self.patch >= since
 
 
@@ -95,12 +95,12 @@ def choose_version(
     compatible = [
         version
         for version in available
-        if (server is None or version.minor_line == server.minor_line) and (version.can_bump or not must_bump)
+        if (server is None or version.major_minor == server.major_minor) and (version.can_bump or not must_bump)
     ]
     return max(compatible, default=None)
 
 
-def plain_environment(environ: Mapping[str, str]) -> dict[str, str]:
+def without_etcd_variables(environ: Mapping[str, str]) -> dict[str, str]:
     """Return the environment without the variables that etcd's programs read as flags, such as `ETCD_NAME`."""
     filtered = {
         name: value for name, value in environ.items() if not name.startswith(("ETCD_", "ETCDCTL_", "ETCDUTL_"))
@@ -113,7 +113,7 @@ def restore_tool(server: EtcdVersion | None) -> Literal["etcdctl", "etcdutl"]:
     return "etcdutl" if server is None or server.has_etcdutl else "etcdctl"
 
 
-def get_programs(server: EtcdVersion | None) -> str:
+def install_etcd_hint(server: EtcdVersion | None) -> str:
     """Return instructions for installing the etcd binaries that match a server version."""
     release = f"etcd {server.major}.{server.minor}" if server is not None else "etcd"
     return (
@@ -122,7 +122,7 @@ def get_programs(server: EtcdVersion | None) -> str:
     )
 
 
-def restore_by_hand(server: EtcdVersion | None, *, bump_revision: int) -> tuple[str, tuple[str, ...]]:
+def manual_restore_command(server: EtcdVersion | None, *, bump_revision: int) -> tuple[str, tuple[str, ...]]:
     """Return the program for a manual restore, and the flags that bump the revision.
 
     Without a bump, Kubernetes watchers and caches miss changes after the restore. The flags are empty if the version

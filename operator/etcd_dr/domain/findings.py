@@ -29,14 +29,14 @@ class Severity(StrEnum):
     @property
     def exit_status(self) -> int:
         """The exit status according to the Nagios plugin convention."""
-        return _NAGIOS[self]
+        return _NAGIOS_EXIT_STATUS[self]
 
 
-_NAGIOS = {Severity.OK: 0, Severity.INFO: 0, Severity.WARNING: 1, Severity.CRITICAL: 2, Severity.UNKNOWN: 3}
+_NAGIOS_EXIT_STATUS = {Severity.OK: 0, Severity.INFO: 0, Severity.WARNING: 1, Severity.CRITICAL: 2, Severity.UNKNOWN: 3}
 
 
 @dataclass(frozen=True, slots=True)
-class Code:
+class FindingCode:
     """The documentation of a finding code, used for docs/reference/findings.md and `doctor --explain`."""
 
     name: str
@@ -46,7 +46,7 @@ class Code:
     remedy: str
     checked: str = "The members' responses to `etcd-dr health`."
     """A description of the data that the check inspects."""
-    may_pass: bool = False
+    may_be_transient: bool = False
     """Whether a second check a few seconds later often clears the finding or provides more detail."""
 
     @property

@@ -38,10 +38,10 @@ FORMAT_VERSION = "v1"
 MANIFEST_NAME = "manifest.json"
 DATA_NAME = "data"
 PIN_NAME = "pin.json"
-VOUCHED_NAME = "vouched.json"
+ATTESTATION_NAME = "vouched.json"
 COMPANIONS_NAME = "companions"
-PROOFS_FOLDER = "proofs/"
-NAME_FOR_THE_FIRST = "default"
+VERIFICATIONS_FOLDER = "proofs/"
+DEFAULT_CLUSTER_NAME = "default"
 """The cluster name that is used if no name is specified and the store contains no cluster."""
 
 _TIME = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
@@ -49,13 +49,13 @@ _ID = re.compile(r"(?P<time>\d{8}T\d{6}Z)-(?P<token>[0-9a-f]{12})", re.ASCII)
 _CLUSTER_NAME = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
 
 
-def time_text(timestamp: datetime) -> str:
+def format_compact_time(timestamp: datetime) -> str:
     """Format a timezone-aware timestamp in compact UTC form, such as `20260820T030000Z`."""
     utc = timestamp.astimezone(UTC)
     return f"{utc.year * 10_000 + utc.month * 100 + utc.day}T{utc.hour * 10_000 + utc.minute * 100 + utc.second:06}Z"
 
 
-def parse_time_text(text: str) -> datetime:
+def parse_compact_time(text: str) -> datetime:
     """Parse a UTC timestamp such as `20260820T030000Z`. Raises ValueError if it is invalid."""
     if not _TIME.fullmatch(text):
         raise ValueError(f"invalid timestamp {text[:80]!r}, expected a format such as 20260820T030000Z")
@@ -79,7 +79,7 @@ class SnapshotId:
     token: str
 
     def __str__(self) -> str:
-        return f"{time_text(self.taken_at)}-{self.token}"
+        return f"{format_compact_time(self.taken_at)}-{self.token}"
 
     @classmethod
     def create(cls, taken_at: datetime, token: str) -> SnapshotId:
@@ -87,7 +87,7 @@ class SnapshotId:
 
         Raises ValueError if the time or the token is invalid.
         """
-        return cls.parse(f"{time_text(taken_at)}-{token}")
+        return cls.parse(f"{format_compact_time(taken_at)}-{token}")
 
     @classmethod
     def parse(cls, text: str) -> SnapshotId:
@@ -111,7 +111,7 @@ class ClusterLayout:
         parts = [part for part in (self.prefix, FORMAT_VERSION, self.cluster) if part]
         return "/".join(parts) + "/"
 
-    def place(self, key: str) -> str:
+    def signing_path(self, key: str) -> str:
         """Return the path that an object's signature is bound to. The path does not depend on the store's prefix."""
         return f"{self.cluster}/{key.removeprefix(self.root)}"
 
@@ -131,7 +131,7 @@ class ClusterLayout:
         return f"{self.root}index"
 
     @property
-    def upkeep(self) -> str:
+    def maintenance(self) -> str:
         """The key of the record of running and past defragmentations."""
         return f"{self.root}upkeep.json"
 
@@ -148,15 +148,15 @@ class ClusterLayout:
     def manifest(self, snapshot_id: SnapshotId) -> str:
         return self.folder(snapshot_id) + MANIFEST_NAME
 
-    def proofs(self, snapshot_id: SnapshotId) -> str:
-        return self.folder(snapshot_id) + PROOFS_FOLDER
+    def verifications(self, snapshot_id: SnapshotId) -> str:
+        return self.folder(snapshot_id) + VERIFICATIONS_FOLDER
 
     def pin(self, snapshot_id: SnapshotId) -> str:
         return self.folder(snapshot_id) + PIN_NAME
 
-    def vouched(self, snapshot_id: SnapshotId) -> str:
+    def attestation(self, snapshot_id: SnapshotId) -> str:
         """Return the key of the record that signs a snapshot after it was taken."""
-        return self.folder(snapshot_id) + VOUCHED_NAME
+        return self.folder(snapshot_id) + ATTESTATION_NAME
 
     def companions(self, snapshot_id: SnapshotId) -> str:
         return self.folder(snapshot_id) + COMPANIONS_NAME
@@ -166,18 +166,18 @@ class ClusterLayout:
         """The prefix of the records that replicas use to coordinate scheduled snapshots."""
         return f"{self.root}claims/"
 
-    def claims_of(self, slot: datetime) -> str:
-        return f"{self.claims}{time_text(slot)}/"
+    def slot_claims(self, slot: datetime) -> str:
+        return f"{self.claims}{format_compact_time(slot)}/"
 
     def decision(self, slot: datetime) -> str:
-        return f"{self.claims_of(slot)}decision.json"
+        return f"{self.slot_claims(slot)}decision.json"
 
     @property
     def removed(self) -> str:
         """The prefix of the records of deliberately deleted snapshots."""
         return f"{self.root}removed/"
 
-    def removed_line(self, snapshot_id: SnapshotId) -> str:
+    def removal_record(self, snapshot_id: SnapshotId) -> str:
         return f"{self.removed}{snapshot_id}.json"
 
     @property
@@ -189,6 +189,6 @@ class ClusterLayout:
         """The prefix of the change log."""
         return f"{self.root}changes/"
 
-    def stretch(self, snapshot_id: SnapshotId) -> str:
+    def recording(self, snapshot_id: SnapshotId) -> str:
         """Return the prefix of the change log segments whose recording started at this snapshot."""
         return f"{self.changes}{snapshot_id}/"

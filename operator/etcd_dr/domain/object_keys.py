@@ -13,8 +13,8 @@ from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
 
-_NO_OBJECTS = ("masterleases", "peerserverleases", "ranges")
-_RESOURCES = {
+_NON_OBJECT_FOLDERS = ("masterleases", "peerserverleases", "ranges")
+_RESOURCE_ALIASES = {
     ("services", "specs"): ("services",),
     ("services", "endpoints"): ("endpoints",),
     ("minions",): ("nodes",),
@@ -23,12 +23,12 @@ _RESOURCES = {
     ("podsecuritypolicy",): ("podsecuritypolicies",),
 }
 """Maps key segments to resource names, for the resources that are stored under a different name."""
-USUAL_PREFIX = "/registry"
-_OPENSHIFT = ("/kubernetes.io", "/openshift.io")
-_ROOTS = tuple(prefix.strip("/") for prefix in (USUAL_PREFIX, *_OPENSHIFT))
-SYSTEM_NAMESPACE = b"/namespaces/kube-system"
-MARKS = (SYSTEM_NAMESPACE, b"/namespaces/default")
-_DEEPEST_PREFIX = 5
+DEFAULT_ETCD_PREFIX = "/registry"
+_OPENSHIFT_PREFIXES = ("/kubernetes.io", "/openshift.io")
+_ROOTS = tuple(prefix.strip("/") for prefix in (DEFAULT_ETCD_PREFIX, *_OPENSHIFT_PREFIXES))
+KUBE_SYSTEM_SUFFIX = b"/namespaces/kube-system"
+MARKER_SUFFIXES = (KUBE_SYSTEM_SUFFIX, b"/namespaces/default")
+_MAX_PREFIX_SEGMENTS = 5
 """The maximum number of segments in a detected prefix, including the empty segment before the first slash."""
 _COLLECTIONS = frozenset(
     b"""certificatesigningrequests clusterrolebindings clusterroles configmaps controllerrevisions controllers cronjobs
@@ -41,10 +41,10 @@ _COLLECTIONS = frozenset(
     validatingwebhookconfigurations volumeattachments""".split()
 )
 """The key segments that commonly follow a cluster prefix. If one is missing, prefix detection needs extra lookups."""
-USUAL_PREFIXES = frozenset(f"/{root}".encode() for root in _ROOTS)
+STANDARD_PREFIXES = frozenset(f"/{root}".encode() for root in _ROOTS)
 BUILT_IN_FOLDERS = frozenset(
     b"%s/%s/" % (prefix, collection)
-    for prefix in USUAL_PREFIXES
+    for prefix in STANDARD_PREFIXES
     for collection in (
         *(_COLLECTIONS - {b"services"}),
         b"services/specs",
@@ -54,7 +54,7 @@ BUILT_IN_FOLDERS = frozenset(
     )
 )
 """The key prefixes of built-in Kubernetes resources. They contain no user-chosen names."""
-_OWN_GROUPS = frozenset(
+_BUILT_IN_GROUPS = frozenset(
     (
         "",
         "apps",
@@ -82,15 +82,15 @@ _OWN_GROUPS = frozenset(
 )
 
 
-def is_own_group(group: str) -> bool:
+def is_built_in_group(group: str) -> bool:
     """Return whether an API group is built into Kubernetes.
 
     The `k8s.io` suffix is not sufficient, because CRDs also use it, as in `gateway.networking.k8s.io`.
     """
-    return group in _OWN_GROUPS
+    return group in _BUILT_IN_GROUPS
 
 
-class KeyPlace(NamedTuple):
+class ParsedObjectKey(NamedTuple):
     """The etcd key of a Kubernetes object, split into resource, API group and the remaining path segments."""
 
     resource: str
@@ -98,9 +98,9 @@ class KeyPlace(NamedTuple):
     rest: tuple[str, ...]
 
     @property
-    def own_resource(self) -> str:
+    def built_in_resource(self) -> str:
         """The resource name, or an empty string for a custom resource, which could share a built-in resource's name."""
-        return self.resource if is_own_group(self.group) else ""
+        return self.resource if is_built_in_group(self.group) else ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -112,47 +112,49 @@ class ClusterKeys:
     """
 
     prefix: str | None = None
-    inner: tuple[str, ...] = ()
+    nested_prefixes: tuple[str, ...] = ()
 
-    def place_of(self, key: bytes) -> KeyPlace | None:
+    def parse_key(self, key: bytes) -> ParsedObjectKey | None:
         """Parse a key, or return None if it is not the key of an API object in this cluster."""
         text = key.decode(errors="replace")
         if self.prefix is None:
             segments = text.strip("/").split("/")
-            return _place(segments[_end_of_prefix(segments) :])
-        for prefix in _OPENSHIFT if self.prefix in _OPENSHIFT else (self.prefix,):
-            if text.startswith(f"{prefix}/") and not any(text.startswith(f"{other}/") for other in self.inner):
-                return _place(text[len(prefix) + 1 :].split("/"))
+            return _parse_segments(segments[_count_prefix_segments(segments) :])
+        for prefix in _OPENSHIFT_PREFIXES if self.prefix in _OPENSHIFT_PREFIXES else (self.prefix,):
+            if text.startswith(f"{prefix}/") and not any(
+                text.startswith(f"{other}/") for other in self.nested_prefixes
+            ):
+                return _parse_segments(text[len(prefix) + 1 :].split("/"))
         return None
 
 
 ANY_PREFIX = ClusterKeys()
 
 
-def _end_of_prefix(segments: list[str]) -> int:
+def _count_prefix_segments(segments: list[str]) -> int:
     if segments[0] in _ROOTS:
         return 1
     # Skip the last two segments, because a namespace or an object can also be named `registry`.
     return next((index for index, segment in enumerate(segments[:-2]) if segment in _ROOTS), 0) + 1
 
 
-def likely_prefix(key: bytes) -> str:
+def guess_prefix(key: bytes) -> str:
     """Guess the cluster prefix of a key. Both OpenShift prefixes are reported as `/kubernetes.io`."""
     segments = key.decode(errors="replace").strip("/").split("/")
-    prefix = f"/{'/'.join(segments[: _end_of_prefix(segments)])}"
-    return _OPENSHIFT[0] if prefix in _OPENSHIFT else prefix
+    prefix = f"/{'/'.join(segments[: _count_prefix_segments(segments)])}"
+    return _OPENSHIFT_PREFIXES[0] if prefix in _OPENSHIFT_PREFIXES else prefix
 
 
-def _place(segments: list[str]) -> KeyPlace | None:
-    if len(segments) < 2 or segments[0] in _NO_OBJECTS:
+def _parse_segments(segments: list[str]) -> ParsedObjectKey | None:
+    if len(segments) < 2 or segments[0] in _NON_OBJECT_FOLDERS:
         return None
-    stored_name = (segments[0],) if (segments[0],) in _RESOURCES else (segments[0], segments[1])
-    if stored_name in _RESOURCES:
-        segments = [*_RESOURCES[stored_name], *segments[len(stored_name) :]]
+    stored_name = (segments[0],) if (segments[0],) in _RESOURCE_ALIASES else (segments[0], segments[1])
+    if stored_name in _RESOURCE_ALIASES:
+        segments = [*_RESOURCE_ALIASES[stored_name], *segments[len(stored_name) :]]
     group = ""
     if "." in segments[0] and len(segments) > 2:
         group, *segments = segments
-    return KeyPlace(segments[0], group, tuple(segments[1:])) if segments[0] and len(segments) > 1 else None
+    return ParsedObjectKey(segments[0], group, tuple(segments[1:])) if segments[0] and len(segments) > 1 else None
 
 
 def kind_and_namespace(folder: str) -> tuple[str | None, str | None]:
@@ -163,21 +165,21 @@ def kind_and_namespace(folder: str) -> tuple[str | None, str | None]:
     segments = folder.split("/")[1:]  # The last segment is empty and takes the place of an object name.
     # The folder of an API group contains several kinds, and `services` contains both Services and Endpoints.
     has_several_kinds = segments[1:] == [""] and (segments[0] == "services" or "." in segments[0])
-    parsed = None if has_several_kinds else _place(segments)
+    parsed = None if has_several_kinds else _parse_segments(segments)
     if parsed is None or len(parsed.rest) > 2:
         return None, None
-    return parsed.own_resource or f"{parsed.resource}.{parsed.group}", parsed.rest[0] or None
+    return parsed.built_in_resource or f"{parsed.resource}.{parsed.group}", parsed.rest[0] or None
 
 
-def is_usual(key: bytes) -> bool:
+def is_standard_object_key(key: bytes) -> bool:
     """Return whether a key belongs to an API object under a default Kubernetes or OpenShift prefix."""
-    return key.startswith(tuple(f"/{root}/".encode() for root in _ROOTS)) and ANY_PREFIX.place_of(key) is not None
+    return key.startswith(tuple(f"/{root}/".encode() for root in _ROOTS)) and ANY_PREFIX.parse_key(key) is not None
 
 
 def events_folder(key: bytes) -> bytes | None:
     """Return the key prefix of Events in the cluster that `key` belongs to, or None if it is not a Kubernetes key."""
     segments = key.split(b"/")
-    for index, segment in enumerate(segments[1:-1][:_DEEPEST_PREFIX], 1):
+    for index, segment in enumerate(segments[1:-1][:_MAX_PREFIX_SEGMENTS], 1):
         if segment in _COLLECTIONS or (index > 1 and b"." in segment):
             return b"/".join([*segments[:index], b"events", b""])
     return None
@@ -188,7 +190,7 @@ def is_event(key: bytes) -> bool:
     return folder is not None and key.startswith(folder)
 
 
-def normal_prefix(prefix: str) -> str:
+def normalize_etcd_prefix(prefix: str) -> str:
     """Normalize an `--etcd-prefix` value to the form used in keys.
 
     kube-apiserver accepts the value with or without surrounding slashes, and also accepts an empty value.
@@ -196,21 +198,21 @@ def normal_prefix(prefix: str) -> str:
     return f"/{prefix.strip('/')}".rstrip("/")
 
 
-def marks_below(prefix: bytes) -> tuple[bytes, ...]:
+def marker_keys_for(prefix: bytes) -> tuple[bytes, ...]:
     """Return the namespace keys that must exist if a cluster uses this prefix."""
-    return tuple(prefix + suffix for suffix in MARKS)
+    return tuple(prefix + suffix for suffix in MARKER_SUFFIXES)
 
 
-def prefixes_among(live_keys: Iterable[bytes]) -> tuple[str, ...]:
+def detect_cluster_prefixes(live_keys: Iterable[bytes]) -> tuple[str, ...]:
     """Return the sorted prefixes under which `live_keys` has both the `default` and the `kube-system` namespace.
 
     Unrelated keys are ignored. A custom resource can also be named `namespaces`, so callers must exclude such keys by
     checking their values (see `domain/objects/stored.py`).
     """
-    prefixes_by_suffix: dict[bytes, set[bytes]] = {suffix: set() for suffix in MARKS}
+    prefixes_by_suffix: dict[bytes, set[bytes]] = {suffix: set() for suffix in MARKER_SUFFIXES}
     for key in live_keys:
-        if key.endswith(MARKS):
-            suffix = next(suffix for suffix in MARKS if key.endswith(suffix))
+        if key.endswith(MARKER_SUFFIXES):
+            suffix = next(suffix for suffix in MARKER_SUFFIXES if key.endswith(suffix))
             prefixes_by_suffix[suffix].add(key.removesuffix(suffix))
     return tuple(sorted(prefix.decode(errors="replace") for prefix in set.intersection(*prefixes_by_suffix.values())))
 
@@ -223,7 +225,7 @@ def possible_prefixes(key: bytes, known_prefixes: Collection[bytes]) -> Iterator
     """
     segments = key.split(b"/")
     is_nested = False
-    for index in range(1, min(len(segments) - 1, _DEEPEST_PREFIX) + 1):
+    for index in range(1, min(len(segments) - 1, _MAX_PREFIX_SEGMENTS) + 1):
         prefix = b"/".join(segments[:index])
         yield prefix
         if is_nested and (segments[index - 1] in _COLLECTIONS or b"." in segments[index - 1]):
@@ -231,7 +233,7 @@ def possible_prefixes(key: bytes, known_prefixes: Collection[bytes]) -> Iterator
         is_nested |= prefix in known_prefixes
 
 
-def keys_of_each(prefixes: Iterable[str]) -> tuple[ClusterKeys, ...]:
+def partition_keyspace(prefixes: Iterable[str]) -> tuple[ClusterKeys, ...]:
     """Return a `ClusterKeys` for each prefix, excluding the keys of any nested clusters."""
     all_prefixes = tuple(prefixes)
     return tuple(

@@ -23,23 +23,23 @@ class PackedRows(Generic[Row]):
 
     def __init__(self, rows: Iterable[Row] = ()) -> None:
         self._blocks: list[bytes] = []
-        self._last: list[Row] = []
+        self._pending: list[Row] = []
         for row in rows:
             self.append(row)
 
     def append(self, row: Row) -> None:
-        self._last.append(row)
-        if len(self._last) == _BLOCK_ROWS:
-            self._blocks.append(zlib.compress(pickle.dumps(self._last), 1))
-            self._last = []
+        self._pending.append(row)
+        if len(self._pending) == _BLOCK_ROWS:
+            self._blocks.append(zlib.compress(pickle.dumps(self._pending), 1))
+            self._pending = []
 
     def __bool__(self) -> bool:
-        return bool(self._blocks or self._last)
+        return bool(self._blocks or self._pending)
 
     def __iter__(self) -> Iterator[Row]:
         for block in self._blocks:
             yield from pickle.loads(zlib.decompress(block))  # noqa: S301 - pickled by `append`
-        yield from self._last
+        yield from self._pending
 
 
 class SortedRows(Generic[Row]):

@@ -15,11 +15,11 @@ _FIXED_BYTES = {1: 8, 5: 4}  # by wire type
 _NUMBER_AND_VALUE = itemgetter(0, 1)
 
 
-class Malformed(ValueError):
+class MalformedProtobuf(ValueError):
     """The data is not a valid protobuf message."""
 
 
-def varint(raw: bytes | memoryview, offset: int) -> tuple[int, int]:
+def decode_varint(raw: bytes | memoryview, offset: int) -> tuple[int, int]:
     """Decode the unsigned varint at `offset`, and return its value and the next offset."""
     value = shift = 0
     for byte in raw[offset : offset + MAX_VARINT_BYTES]:
@@ -27,38 +27,38 @@ def varint(raw: bytes | memoryview, offset: int) -> tuple[int, int]:
         shift += 7
         if byte < 0x80:
             return value & 0xFFFF_FFFF_FFFF_FFFF, offset + shift // 7
-    raise Malformed(f"unterminated varint at byte {offset}")
+    raise MalformedProtobuf(f"unterminated varint at byte {offset}")
 
 
 @dataclass(slots=True)
-class Message:
+class ProtobufMessage:
     """The fields of a protobuf message by number. If a field is repeated, its last value is used."""
 
     integers: dict[int, int] = field(default_factory=dict)
-    texts: dict[int, bytes] = field(default_factory=dict)
+    byte_strings: dict[int, bytes] = field(default_factory=dict)
     repeated: int | None = None
     """A field number that appeared more than once."""
 
 
-def message_of(raw: bytes | memoryview) -> Message:
+def parse_protobuf(raw: bytes | memoryview) -> ProtobufMessage:
     """Parse a protobuf message. Raises MalformedProtobuf if it is invalid."""
-    message = Message()
-    for number, value, _, _ in _placed_fields(raw):
-        if number in message.integers or number in message.texts:
+    message = ProtobufMessage()
+    for number, value, _, _ in _iter_fields_with_offsets(raw):
+        if number in message.integers or number in message.byte_strings:
             message.repeated = number
         if isinstance(value, int):
             message.integers[number] = value
         else:
-            message.texts[number] = value
+            message.byte_strings[number] = value
     return message
 
 
-def fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes]]:
+def iter_fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes]]:
     """Yield the number and value of each field. Varints are integers, and all other values are bytes."""
-    return map(_NUMBER_AND_VALUE, _placed_fields(raw))
+    return map(_NUMBER_AND_VALUE, _iter_fields_with_offsets(raw))
 
 
-def _placed_fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes, int, int]]:
+def _iter_fields_with_offsets(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes, int, int]]:
     """Yield the number, value, start offset and end offset of each field. The offsets include the tag."""
     offset = 0
     end = len(raw)
@@ -66,33 +66,35 @@ def _placed_fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes, 
         start = offset
         tag = raw[offset]
         # Single-byte varints are decoded inline, because a call for each would double the run time.
-        tag, offset = (tag, offset + 1) if tag < 0x80 else varint(raw, offset)
+        tag, offset = (tag, offset + 1) if tag < 0x80 else decode_varint(raw, offset)
         number = tag >> 3
         wire_type = tag & 7
         if number == 0:
-            raise Malformed("invalid field number 0")
+            raise MalformedProtobuf("invalid field number 0")
         if wire_type == 0:
-            value, offset = varint(raw, offset)
+            value, offset = decode_varint(raw, offset)
             yield number, value, start, offset
             continue
         if wire_type == 2:
-            size, offset = (raw[offset], offset + 1) if offset < end and raw[offset] < 0x80 else varint(raw, offset)
+            size, offset = (
+                (raw[offset], offset + 1) if offset < end and raw[offset] < 0x80 else decode_varint(raw, offset)
+            )
         elif wire_type in _FIXED_BYTES:
             size = _FIXED_BYTES[wire_type]
         else:
-            raise Malformed(f"unsupported wire type {wire_type}")
+            raise MalformedProtobuf(f"unsupported wire type {wire_type}")
         if size > end - offset:
-            raise Malformed(f"field {number} is truncated: expected {size} bytes, got {end - offset}")
+            raise MalformedProtobuf(f"field {number} is truncated: expected {size} bytes, got {end - offset}")
         yield number, bytes(raw[offset : offset + size]), start, offset + size
         offset += size
 
 
-def signed(value: int) -> int:
+def to_int64(value: int) -> int:
     """Reinterpret an unsigned 64-bit value as a signed int64."""
     return value - (1 << 64) if value >> 63 else value
 
 
-def encoded_varint(value: int) -> bytes:
+def encode_varint(value: int) -> bytes:
     """Encode an integer as a varint. A negative integer takes ten bytes."""
     value &= 0xFFFF_FFFF_FFFF_FFFF
     encoded = bytearray()
@@ -103,30 +105,30 @@ def encoded_varint(value: int) -> bytes:
     return bytes(encoded)
 
 
-def encoded_field(number: int, value: int | bytes | str) -> bytes:
+def encode_field(number: int, value: int | bytes | str) -> bytes:
     """Encode a field with its tag. An integer becomes a varint, and any other value is length-delimited."""
     if isinstance(value, int):
-        return encoded_varint(number << 3) + encoded_varint(value)
+        return encode_varint(number << 3) + encode_varint(value)
     content = value.encode() if isinstance(value, str) else value
-    return encoded_varint(number << 3 | 2) + encoded_varint(len(content)) + content
+    return encode_varint(number << 3 | 2) + encode_varint(len(content)) + content
 
 
-def rewritten(raw: bytes, path: Sequence[int], transform: Callable[[int | bytes], int | bytes | None]) -> bytes:
+def rewrite_fields(raw: bytes, path: Sequence[int], transform: Callable[[int | bytes], int | bytes | None]) -> bytes:
     """Return a copy of a message with `transform` applied to each field at `path`.
 
     `path` is a sequence of field numbers, such as `(2, 6, 1, 11)` for the labels of a Job's pod template. If
     `transform` returns None, the field is removed. Raises MalformedProtobuf if the message is invalid.
     """
     output = bytearray()
-    for number, value, start, end in _placed_fields(raw):
+    for number, value, start, end in _iter_fields_with_offsets(raw):
         if number != path[0]:
             output += raw[start:end]
             continue
         if len(path) > 1:
             if not isinstance(value, bytes):
-                raise Malformed(f"field {number} is not a message")
-            inner = rewritten(value, path[1:], transform)
-            output += encoded_field(number, inner) if inner != value else raw[start:end]
+                raise MalformedProtobuf(f"field {number} is not a message")
+            inner = rewrite_fields(value, path[1:], transform)
+            output += encode_field(number, inner) if inner != value else raw[start:end]
         elif (changed := transform(value)) is not None:
-            output += encoded_field(number, changed) if changed is not value else raw[start:end]
+            output += encode_field(number, changed) if changed is not value else raw[start:end]
     return bytes(output)

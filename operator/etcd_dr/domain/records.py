@@ -14,7 +14,7 @@ from typing import Any, Self, TypeVar
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from etcd_dr.domain.validation_messages import mistakes
+from etcd_dr.domain.validation_messages import describe_validation_errors
 from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown
 from etcd_dr.hints import ShellCommand, hint
 
@@ -58,14 +58,14 @@ def parse_record(kind: type[Record], body: bytes, *, subject: str) -> Record:
 
     Raises ManifestVersionUnknown for a newer format and ManifestInvalid for any other invalid content.
     """
-    document = parse_versioned(body, subject=subject, known=1)
+    document = parse_versioned(body, subject=subject, supported_version=1)
     try:
         return kind.model_validate(document)
     except ValueError as error:
         raise invalid_record(subject, error) from error
 
 
-def parse_versioned(body: bytes, *, subject: str, known: int) -> dict[str, Any]:
+def parse_versioned(body: bytes, *, subject: str, supported_version: int) -> dict[str, Any]:
     """Parse a JSON object and check its `version` field. Raises ManifestInvalid or ManifestVersionUnknown."""
     try:
         document = json.loads(body)
@@ -75,10 +75,10 @@ def parse_versioned(body: bytes, *, subject: str, known: int) -> dict[str, Any]:
         raise ManifestInvalid(
             "the record is not a JSON object with a version field", subject=subject, next_step=_FOREIGN_RECORD_HINT
         )
-    if document["version"] != known:
+    if document["version"] != supported_version:
         raise ManifestVersionUnknown(
             f"the record has format version {document['version']}, but this release of etcd-dr supports only version "
-            f"{known}",
+            f"{supported_version}",
             subject=subject,
             next_step=hint(
                 "Upgrade etcd-dr to the release that wrote the record, or a later one. To see the installed "
@@ -95,6 +95,6 @@ def invalid_record(subject: str, cause: Exception) -> ManifestInvalid:
     if isinstance(cause, json.JSONDecodeError):
         reason = f"invalid JSON (line {cause.lineno}, column {cause.colno})"
     elif isinstance(cause, ValidationError):
-        field, problem = next(mistakes(cause))
+        field, problem = next(describe_validation_errors(cause))
         reason = f"{field or 'the record'} {problem}"
     return ManifestInvalid(f"cannot parse the record: {reason}", subject=subject, next_step=_FOREIGN_RECORD_HINT)

@@ -22,7 +22,7 @@ from functools import cached_property
 
 from etcd_dr.hints import ShellCommand, hint
 
-NAMESPACE = "etcd-dr:"
+SIGNATURE_NAMESPACE_PREFIX = "etcd-dr:"
 """The prefix of all etcd-dr signature namespaces. An `allowed_signers` file can restrict a key to this prefix."""
 KEY_TYPES = (
     "ssh-ed25519",
@@ -31,10 +31,10 @@ KEY_TYPES = (
     "sk-ecdsa-sha2-nistp256@openssh.com",
 )
 """The supported OpenSSH key types. The `sk-` types are hardware-backed."""
-SIGNERS_NAME = "allowed_signers"
+ALLOWED_SIGNERS_NAME = "allowed_signers"
 """The name of the file that lists the trusted keys for `ssh-keygen -Y verify`."""
 
-_MEMBER = re.compile(rb',"signature":"([A-Za-z0-9+/]{40,8000}={0,2})"\}\Z')
+_SIGNATURE_FIELD = re.compile(rb',"signature":"([A-Za-z0-9+/]{40,8000}={0,2})"\}\Z')
 
 
 @dataclass(frozen=True)
@@ -47,7 +47,7 @@ class SignedRecord:
     @classmethod
     def of(cls, stored: bytes) -> SignedRecord:
         """Split a stored record into body and signature. A malformed signature is treated as part of the body."""
-        match = _MEMBER.search(stored)
+        match = _SIGNATURE_FIELD.search(stored)
         if match is None:
             return cls(stored)
         try:
@@ -55,7 +55,7 @@ class SignedRecord:
         except binascii.Error:
             return cls(stored)
 
-    def stored(self) -> bytes:
+    def to_bytes(self) -> bytes:
         """Return the JSON bytes to store, with the signature embedded."""
         if not self.signature:
             return self.body
@@ -67,10 +67,10 @@ class SignedRecord:
         return hashlib.sha256(self.body).hexdigest()
 
 
-class Standing(StrEnum):
+class SignatureStatus(StrEnum):
     """The outcome of checking a record's signature."""
 
-    NOT_ASKED = "not-asked"
+    NOT_CHECKED = "not-asked"
     SIGNED = "signed"
     UNSIGNED = "unsigned"
     UNTRUSTED = "untrusted"
@@ -78,22 +78,22 @@ class Standing(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Vouching:
+class SignatureCheck:
     """The status of a record's signature and the identity of its signer.
 
     `signer` is the name of a trusted signer, or the fingerprint of an untrusted key. `key` is the public key.
     `is_attested` is true if the signature was added after the record was written.
     """
 
-    standing: Standing
+    status: SignatureStatus
     signer: str = ""
     key: str = ""
-    is_later: bool = False
+    is_attested: bool = False
 
     @property
-    def is_enough(self) -> bool:
+    def is_acceptable(self) -> bool:
         """Whether the record can be used without confirmation from the user."""
-        return self.standing in (Standing.NOT_ASKED, Standing.SIGNED)
+        return self.status in (SignatureStatus.NOT_CHECKED, SignatureStatus.SIGNED)
 
     @property
     def signed_by(self) -> str | None:
@@ -102,24 +102,24 @@ class Vouching:
 
     @property
     def summary(self) -> str:
-        match self.standing:
-            case Standing.NOT_ASKED:
+        match self.status:
+            case SignatureStatus.NOT_CHECKED:
                 return "signature not checked (no trusted signers are configured)"
-            case Standing.SIGNED:
+            case SignatureStatus.SIGNED:
                 return f"signed by {self.signer}"
-            case Standing.UNSIGNED:
+            case SignatureStatus.UNSIGNED:
                 return "not signed"
-            case Standing.UNTRUSTED:
+            case SignatureStatus.UNTRUSTED:
                 return f"signed by untrusted signer {self.signer}"
-            case Standing.BROKEN:
+            case SignatureStatus.BROKEN:
                 return "invalid signature (the record was modified or copied from another location)"
 
 
-NOT_ASKED = Vouching(Standing.NOT_ASKED)
-UNSIGNED = Vouching(Standing.UNSIGNED)
+SIGNATURE_NOT_CHECKED = SignatureCheck(SignatureStatus.NOT_CHECKED)
+UNSIGNED = SignatureCheck(SignatureStatus.UNSIGNED)
 
 
-def sign_it_elsewhere(cluster: str, snapshot_id: str) -> str:
+def sign_elsewhere_hint(cluster: str, snapshot_id: str) -> str:
     """Return a hint for signing a snapshot that was saved on a machine without a trusted signing key."""
     return hint(
         f"Snapshot {snapshot_id} has no trusted signature and will not be selected automatically for recovery. This "

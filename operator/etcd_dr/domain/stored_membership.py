@@ -7,12 +7,14 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
-from etcd_dr.domain.cluster import Member, id_text
+from etcd_dr.domain.cluster import Member, format_etcd_id
 
-_HAS_SETTLED = re.compile(r"starting a new election|became leader|elected leader|ready to serve client requests")
+_REPLAY_FINISHED = re.compile(r"starting a new election|became leader|elected leader|ready to serve client requests")
 
 
-_SWITCHED = re.compile(r"\b([0-9a-f]{1,16}) switched to configuration voters=\(([\d ]*)\)(?: learners=\(([\d ]*)\))?")
+_CONFIGURATION_SWITCH = re.compile(
+    r"\b([0-9a-f]{1,16}) switched to configuration voters=\(([\d ]*)\)(?: learners=\(([\d ]*)\))?"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,15 +34,15 @@ def raft_members_in_log(lines: Iterable[str], *, own_id: int) -> RaftMembers | N
     """
     latest = confirmed = None
     for line in lines:
-        if (match := _SWITCHED.search(line)) is not None and int(match[1], 16) == own_id:
+        if (match := _CONFIGURATION_SWITCH.search(line)) is not None and int(match[1], 16) == own_id:
             latest = RaftMembers(*(frozenset(map(int, (ids or "").split())) for ids in match.groups()[1:]))
             confirmed = None
-        elif latest is not None and _HAS_SETTLED.search(line):
+        elif latest is not None and _REPLAY_FINISHED.search(line):
             confirmed = latest
     return confirmed
 
 
-class Misrecorded(StrEnum):
+class ActualRole(StrEnum):
     """The actual role of a member that a member list describes incorrectly."""
 
     REMOVED = "removed"
@@ -57,23 +59,23 @@ class MisrecordedMember:
 
     id: int
     name: str
-    is_really: Misrecorded
+    actual_role: ActualRole
 
     @property
     def label(self) -> str:
-        return self.name or id_text(self.id)
+        return self.name or format_etcd_id(self.id)
 
     @property
     def is_removed(self) -> bool:
-        return self.is_really is Misrecorded.REMOVED
+        return self.actual_role is ActualRole.REMOVED
 
     @property
-    def said(self) -> str:
+    def name_and_id(self) -> str:
         """The name and ID. The ID is included because restored members reuse the names of removed members."""
-        return f"{self.name or 'unnamed'} ({id_text(self.id)})"
+        return f"{self.name or 'unnamed'} ({format_etcd_id(self.id)})"
 
 
-class VoteWitness(StrEnum):
+class RoleEvidence(StrEnum):
     """The source of the evidence that contradicts a member's listed role as voter or learner."""
 
     METRICS = "metrics"
@@ -83,14 +85,14 @@ class VoteWitness(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class DisputedVote:
+class RoleMismatch:
     """A member whose role as voter or learner is wrong in the live member list. `member` is the incorrect entry."""
 
     member: Member
-    witness: VoteWitness
+    evidence: RoleEvidence
 
     @property
-    def never_votes(self) -> bool:
+    def is_actually_learner(self) -> bool:
         """True for a learner that is listed as a voter, and False for a voter that is listed as a learner."""
         return not self.member.is_learner
 
@@ -141,24 +143,24 @@ class StoredMembers:
 
         misrecorded = []
         for member in self.members:
-            role = self._judge(member, None if live is None else live_by_id)
+            role = self._detect_mismatch(member, None if live is None else live_by_id)
             if role is not None:
                 name = member.name or live_by_id.get(member.id, member).name
                 misrecorded.append(MisrecordedMember(member.id, name, role))
         return tuple(misrecorded)
 
-    def _judge(self, member: Member, live: Mapping[int, Member] | None) -> Misrecorded | None:
+    def _detect_mismatch(self, member: Member, live: Mapping[int, Member] | None) -> ActualRole | None:
         is_missing = live is not None and member.id not in live
         if self.raft is None:
-            return Misrecorded.REMOVED if is_missing or member.id in self.removed_ids else None
+            return ActualRole.REMOVED if is_missing or member.id in self.removed_ids else None
         if member.id in self.raft.learners:
             # Check both lists. An address update changes only the v2 store in etcd 3.5.16, but both stores in 3.5.30.
             entries = (member, live[member.id]) if live is not None and member.id in live else (member,)
-            return Misrecorded.LEARNER if any(not entry.is_learner for entry in entries) else None
+            return ActualRole.LEARNER if any(not entry.is_learner for entry in entries) else None
         # The raft configuration takes precedence, because the live list may be slightly older or newer.
         if member.id in self.raft.voters:
-            return Misrecorded.VOTER if member.is_learner else None
-        return Misrecorded.REMOVED if is_missing or self.own_id is not None else None
+            return ActualRole.VOTER if member.is_learner else None
+        return ActualRole.REMOVED if is_missing or self.own_id is not None else None
 
     @property
     def corrected(self) -> tuple[Member, ...]:
@@ -168,11 +170,11 @@ class StoredMembers:
 
 def correct_members(members: Iterable[Member], misrecorded: Iterable[MisrecordedMember]) -> tuple[Member, ...]:
     """Return the member list without removed members and with corrected learner flags."""
-    actual_roles = {entry.id: entry.is_really for entry in misrecorded}
+    actual_roles = {entry.id: entry.actual_role for entry in misrecorded}
     return tuple(
-        replace(member, is_learner=actual_roles[member.id] is Misrecorded.LEARNER)
+        replace(member, is_learner=actual_roles[member.id] is ActualRole.LEARNER)
         if member.id in actual_roles
         else member
         for member in members
-        if actual_roles.get(member.id) is not Misrecorded.REMOVED
+        if actual_roles.get(member.id) is not ActualRole.REMOVED
     )

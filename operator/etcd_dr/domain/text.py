@@ -8,11 +8,11 @@ from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 
 # Matches whitespace, including line breaks and tabs that Go's %q or JSON has escaped one or more times.
-_BREAKS = re.compile(r"(?:\s|\\+[nrt])+")
+_WHITESPACE = re.compile(r"(?:\s|\\+[nrt])+")
 _SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB")
 
 
-def size(size_bytes: int) -> str:
+def format_size(size_bytes: int) -> str:
     """Format a size in decimal units as etcdctl does, such as `5.4 MB`."""
     value = float(size_bytes)
     for unit in _SIZE_UNITS:
@@ -22,16 +22,16 @@ def size(size_bytes: int) -> str:
     return f"{value:.1f} {unit}" if unit != "B" and value < 9.95 else f"{value:.0f} {unit}"
 
 
-def rate(size_bytes: int, seconds: float) -> str:
+def format_rate(size_bytes: int, seconds: float) -> str:
     """Format a transfer rate such as `158 MB/s`, or return an empty string if the time is too short to measure."""
-    return f"{size(int(size_bytes / seconds))}/s" if seconds > 0.05 else ""
+    return f"{format_size(int(size_bytes / seconds))}/s" if seconds > 0.05 else ""
 
 
-def duration(length: timedelta) -> str:
+def format_duration(length: timedelta) -> str:
     """Format a duration compactly with at most two units, such as `0.4s`, `3m 20s` or `-9d 4h`."""
     seconds = length.total_seconds()
     if seconds < 0:
-        return f"-{duration(-length)}"
+        return f"-{format_duration(-length)}"
     if seconds < 9.95:
         return f"{seconds:.1f}s"
     rest = round(seconds)
@@ -45,7 +45,7 @@ def duration(length: timedelta) -> str:
     return " ".join(parts[:2])
 
 
-def long_duration(length: timedelta) -> str:
+def format_prose_duration(length: timedelta) -> str:
     """Format a duration for use in a sentence, with at most two units, such as `2 h 5 min` or `41 s`.
 
     Seconds are included below ten minutes, so that a short duration can be distinguished from a similar objective.
@@ -63,13 +63,15 @@ def long_duration(length: timedelta) -> str:
     return " ".join(parts[:2])
 
 
-def exceeding_duration(length: timedelta, limit: timedelta) -> str:
+def format_duration_over_limit(length: timedelta, limit: timedelta) -> str:
     """Format a duration, and prefix it with "slightly more than" if rounding would hide that it exceeds `limit`."""
-    formatted = long_duration(length)
-    return f"slightly more than {formatted}" if length > limit and formatted == long_duration(limit) else formatted
+    formatted = format_prose_duration(length)
+    return (
+        f"slightly more than {formatted}" if length > limit and formatted == format_prose_duration(limit) else formatted
+    )
 
 
-def hours(length: timedelta) -> str:
+def format_rough_duration(length: timedelta) -> str:
     """Format a duration in a single unit, such as `2.5 days`, `1.5 hours` or `20 min`."""
     total_hours = length / timedelta(hours=1)
     if total_hours >= 48:
@@ -79,46 +81,46 @@ def hours(length: timedelta) -> str:
     return f"{total_hours * 60:.0f} min"
 
 
-def age(timestamp: datetime, *, now: datetime) -> str:
+def format_age(timestamp: datetime, *, now: datetime) -> str:
     """Format the time since `timestamp`, such as `90s`, `5m` or `9d`, or `in 5m` for a future time.
 
     The result uses the largest unit that gives a value of at least 2.
     """
     seconds = (now - timestamp).total_seconds()
     if seconds < 0:
-        return f"in {age(now, now=timestamp)}" if seconds < -1 else "0s"
+        return f"in {format_age(now, now=timestamp)}" if seconds < -1 else "0s"
     for unit, unit_seconds in (("d", 86400), ("h", 3600), ("m", 60)):
         if seconds >= 2 * unit_seconds:
             return f"{int(seconds // unit_seconds)}{unit}"
     return f"{int(seconds)}s"
 
 
-def moment(when: datetime) -> str:
+def format_timestamp(timestamp: datetime) -> str:
     """Format a timestamp in UTC, such as `2026-08-20 03:00:00 UTC`."""
-    return when.astimezone(UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
+    return timestamp.astimezone(UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
-def count(number: int, noun: str, plural: str = "") -> str:
+def format_count(number: int, noun: str, plural: str = "") -> str:
     """Format a number with a singular or plural noun, such as `1 member` or `3 members`."""
     return f"{number} {noun if number == 1 else plural or noun + 's'}"
 
 
-def for_count(number: int, singular: str, plural: str) -> str:
+def singular_or_plural(number: int, singular: str, plural: str) -> str:
     """Return the word form that agrees with a number, such as `is` or `are`."""
     return singular if number == 1 else plural
 
 
-def host_and_port(host: str, port: int | str) -> str:
+def join_host_port(host: str, port: int | str) -> str:
     """Return `host:port`, with the brackets that an IPv6 address needs."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
-def without_host(text: str, host: str) -> str:
+def mask_host(text: str, host: str) -> str:
     """Return the text with `HOST` in place of a host, so that messages about different hosts can be compared."""
     return re.sub(rf"(?<![\w.-]){re.escape(host)}(?![\w-]|\.\w)", "HOST", text) if host else text
 
 
-def plain(text: str) -> str:
+def escape_unprintable(text: str) -> str:
     """Escape control characters and other unprintable characters.
 
     Names from a store, a member or a database may contain escape sequences that would manipulate the user's terminal.
@@ -128,12 +130,12 @@ def plain(text: str) -> str:
     return "".join(char if char.isprintable() else char.encode("unicode_escape").decode("ascii") for char in text)
 
 
-def one_line(message: str) -> str:
+def collapse_whitespace(message: str) -> str:
     """Collapse a multiline error or log message into a single line.
 
     For user-supplied text, whose whitespace must be preserved, use `escape_unprintable` instead.
     """
-    return _BREAKS.sub(" ", message).strip()
+    return _WHITESPACE.sub(" ", message).strip()
 
 
 def as_utf8(body: bytes) -> bytes:

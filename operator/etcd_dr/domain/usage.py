@@ -14,22 +14,22 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 
-from etcd_dr.domain.object_keys import BUILT_IN_FOLDERS, USUAL_PREFIXES, kind_and_namespace
-from etcd_dr.domain.text import size
+from etcd_dr.domain.object_keys import BUILT_IN_FOLDERS, STANDARD_PREFIXES, kind_and_namespace
+from etcd_dr.domain.text import format_size
 from etcd_dr.hints import ShellCommand, hint
 
-MOST_ROWS = 16
+MAX_USAGE_ROWS = 16
 """The maximum number of rows, including the row for all remaining keys."""
-_LEAST_SHARE = 0.001
+_MIN_ROW_SHARE = 0.001
 """The fraction of the total size that a prefix needs to get its own row."""
-_MOST_COUNTED = 64
-_MOST_WORDS = 7
+_MAX_COUNTED_PREFIXES = 64
+_MAX_SEGMENTS = 7
 """Enough key segments for the longest cluster prefix, an API group, a resource and a namespace."""
-_MARKS = (b"/namespaces/", b"/ranges/")
+_MARKER_FOLDERS = (b"/namespaces/", b"/ranges/")
 """Folders that exist directly under the prefix of every Kubernetes cluster."""
 _ROW = re.compile(r"(\d{1,19}) (\d{1,19}) (\d{1,19}) (\d{1,19}) (.*)", re.ASCII | re.DOTALL)
 
-Figures = tuple[int, int, int, int]
+UsageCounts = tuple[int, int, int, int]
 """The number and size of live keys, followed by the number and size of old revisions.
 
 Sizes are in bytes and include the stored revision, key and value.
@@ -70,8 +70,8 @@ class UsageTable:
     @property
     def summary(self) -> str:
         """A description of the space that compaction and defragmentation would reclaim."""
-        old = size(self.total.old_bytes)
-        free = size(self.free_bytes)
+        old = format_size(self.total.old_bytes)
+        free = format_size(self.free_bytes)
         return (
             f"compaction frees old revisions ({old}), and defragmentation returns free pages ({free}) to the file "
             "system"
@@ -123,7 +123,7 @@ class StoredUsage:
     @property
     def table(self) -> UsageTable | None:
         """The parsed rows, or None if they are not in the format that this release writes."""
-        parsed = [match.groups() for match in map(_ROW.fullmatch, self.rows[:MOST_ROWS]) if match]
+        parsed = [match.groups() for match in map(_ROW.fullmatch, self.rows[:MAX_USAGE_ROWS]) if match]
         if len(parsed) != len(self.rows):
             return None
         counts = {prefix: (int(a), int(b), int(c), int(d)) for a, b, c, d, prefix in parsed}
@@ -131,7 +131,7 @@ class StoredUsage:
         total = UsageRow("", False, *_sum(counts.values()))
         return UsageTable(rows, total, self.free_bytes, self.has_names)
 
-    def _row(self, prefix: str, counts: Mapping[str, Figures]) -> UsageRow:
+    def _row(self, prefix: str, counts: Mapping[str, UsageCounts]) -> UsageRow:
         is_rest = any(other != prefix and other.startswith(prefix) for other in counts)
         cluster = max(
             (candidate for candidate in self.etcd_prefixes if prefix.startswith(f"{candidate}/")), key=len, default=None
@@ -144,7 +144,7 @@ class StoredUsage:
 class Usage:
     """The space usage that a database scan measured for the prefixes from `select_prefixes_to_count`."""
 
-    prefixes: Mapping[bytes, Figures]
+    prefixes: Mapping[bytes, UsageCounts]
     free_bytes: int
 
     @property
@@ -153,33 +153,34 @@ class Usage:
 
     def with_names(self) -> StoredUsage:
         """Return the largest prefixes, which may contain namespaces and other user-chosen names."""
-        return self._stored(self.prefixes, has_names=True)
+        return self._summarize(self.prefixes, has_names=True)
 
     def without_names(self) -> StoredUsage:
         """Return the largest built-in Kubernetes kinds, with all other keys combined in one row.
 
         The result contains no user-chosen names, so it is safe to store in an unencrypted manifest.
         """
-        return self._stored(_counted_in(self.prefixes, BUILT_IN_FOLDERS), has_names=False)
+        return self._summarize(_aggregate(self.prefixes, BUILT_IN_FOLDERS), has_names=False)
 
-    def _stored(self, prefixes: Mapping[bytes, Figures], *, has_names: bool) -> StoredUsage:
-        rows = _counted_in(prefixes, _largest(prefixes, rolls_up=has_names))
-        order = sorted(rows, key=lambda prefix: (not prefix, -_size(rows[prefix]), prefix))
+    def _summarize(self, prefixes: Mapping[bytes, UsageCounts], *, has_names: bool) -> StoredUsage:
+        rows = _aggregate(prefixes, _select_rows(prefixes, rolls_up=has_names))
+        order = sorted(rows, key=lambda prefix: (not prefix, -_total_bytes(rows[prefix]), prefix))
         with_namespaces, with_ranges = (
-            {prefix.removesuffix(marker) for prefix in prefixes if prefix.endswith(marker)} for marker in _MARKS
+            {prefix.removesuffix(marker) for prefix in prefixes if prefix.endswith(marker)}
+            for marker in _MARKER_FOLDERS
         )
-        clusters = sorted(with_namespaces & with_ranges | USUAL_PREFIXES)
+        clusters = sorted(with_namespaces & with_ranges | STANDARD_PREFIXES)
         return StoredUsage(
-            rows=tuple(" ".join([*map(str, rows[prefix]), _text(prefix)]) for prefix in order),
+            rows=tuple(" ".join([*map(str, rows[prefix]), _decode_prefix(prefix)]) for prefix in order),
             etcd_prefixes=tuple(
-                _text(prefix) for prefix in clusters if any(row.startswith(prefix + b"/") for row in rows)
+                _decode_prefix(prefix) for prefix in clusters if any(row.startswith(prefix + b"/") for row in rows)
             ),
             free_bytes=self.free_bytes,
             has_names=has_names,
         )
 
 
-def how_to_see_more(table: UsageTable | None, *, revision: int) -> str:
+def usage_details_hint(table: UsageTable | None, *, revision: int) -> str:
     """Return a hint for getting the usage details that a manifest lacks, or an empty string if it has them all."""
     command = f"etcd-dr snapshot status --at-revision {revision} --full"
     if table is None:
@@ -192,7 +193,7 @@ def how_to_see_more(table: UsageTable | None, *, revision: int) -> str:
     )
 
 
-def worth_counting(sample: Mapping[bytes, int]) -> set[bytes]:
+def select_prefixes_to_count(sample: Mapping[bytes, int]) -> set[bytes]:
     """Select the prefixes that may be large enough for a row, and all of their parents.
 
     `sample` maps sampled key folders to their size in bytes.
@@ -200,36 +201,40 @@ def worth_counting(sample: Mapping[bytes, int]) -> set[bytes]:
     sizes = Counter(sample)
     for depth in range(max((folder.count(b"/", 1) for folder in sizes), default=0), 0, -1):
         for prefix in [folder for folder in sizes if folder.count(b"/", 1) == depth]:
-            sizes[_parent(prefix)] += sizes[prefix] if depth <= _MOST_WORDS else sizes.pop(prefix)
-    selected = {b"", *(prefix for prefix, _ in sizes.most_common(_MOST_COUNTED)), *(BUILT_IN_FOLDERS & sizes.keys())}
+            sizes[_parent(prefix)] += sizes[prefix] if depth <= _MAX_SEGMENTS else sizes.pop(prefix)
+    selected = {
+        b"",
+        *(prefix for prefix, _ in sizes.most_common(_MAX_COUNTED_PREFIXES)),
+        *(BUILT_IN_FOLDERS & sizes.keys()),
+    }
     while parents := set(map(_parent, selected)) - selected:
         selected |= parents
 
     # Also count the marker folders, which reveal Kubernetes clusters under nonstandard prefixes.
-    standard = tuple(prefix + b"/" for prefix in USUAL_PREFIXES)
+    standard = tuple(prefix + b"/" for prefix in STANDARD_PREFIXES)
     nonstandard = [folder for folder in selected if folder and not folder.startswith(standard)]
-    return selected | {folder[:-1] + marker for folder in nonstandard for marker in _MARKS}
+    return selected | {folder[:-1] + marker for folder in nonstandard for marker in _MARKER_FOLDERS}
 
 
-def longest_among(prefixes: Collection[bytes], key: bytes) -> bytes:
+def longest_matching_prefix(prefixes: Collection[bytes], key: bytes) -> bytes:
     """Return the longest of `prefixes` that matches `key`, or empty bytes if there is no match."""
     while key and key not in prefixes:
         key = _parent(key)
     return key
 
 
-def _largest(prefixes: Mapping[bytes, Figures], *, rolls_up: bool) -> Collection[bytes]:
+def _select_rows(prefixes: Mapping[bytes, UsageCounts], *, rolls_up: bool) -> Collection[bytes]:
     """Select the prefixes that get their own row.
 
     Small prefixes are merged into their parents if `rolls_up` is true, and into the remainder otherwise.
     """
-    sizes = Counter({prefix: _size(counts) for prefix, counts in prefixes.items()})
-    min_bytes = _LEAST_SHARE * sizes.total()
+    sizes = Counter({prefix: _total_bytes(counts) for prefix, counts in prefixes.items()})
+    min_bytes = _MIN_ROW_SHARE * sizes.total()
     while True:
         del sizes[b""]
         ordered = sorted(sizes, key=lambda prefix: (sizes[prefix], prefix))
         # Merge only half of the excess in each pass, because the parents may grow enough to get a row.
-        excess = ordered[: max(0, len(ordered) - MOST_ROWS + 2) // 2]
+        excess = ordered[: max(0, len(ordered) - MAX_USAGE_ROWS + 2) // 2]
         to_merge = excess or [prefix for prefix in ordered[:1] if sizes[prefix] < min_bytes]
         if not to_merge:
             return sizes.keys()
@@ -238,11 +243,11 @@ def _largest(prefixes: Mapping[bytes, Figures], *, rolls_up: bool) -> Collection
             sizes[_parent(prefix) if rolls_up else b""] += sizes.pop(prefix)
 
 
-def _counted_in(prefixes: Mapping[bytes, Figures], rows: Collection[bytes]) -> dict[bytes, Figures]:
+def _aggregate(prefixes: Mapping[bytes, UsageCounts], rows: Collection[bytes]) -> dict[bytes, UsageCounts]:
     """Add the counts of each prefix to the longest matching row."""
-    parts: dict[bytes, list[Figures]] = {}
+    parts: dict[bytes, list[UsageCounts]] = {}
     for prefix, counts in prefixes.items():
-        parts.setdefault(longest_among(rows, prefix), []).append(counts)
+        parts.setdefault(longest_matching_prefix(rows, prefix), []).append(counts)
     return {row: _sum(counts) for row, counts in parts.items()}
 
 
@@ -251,15 +256,15 @@ def _parent(prefix: bytes) -> bytes:
     return prefix[: prefix.rfind(b"/", 1, -1) + 1]
 
 
-def _size(counts: Figures) -> int:
+def _total_bytes(counts: UsageCounts) -> int:
     return counts[1] + counts[3]
 
 
-def _sum(counts: Iterable[Figures]) -> Figures:
+def _sum(counts: Iterable[UsageCounts]) -> UsageCounts:
     keys, key_bytes, old, old_bytes = map(sum, zip((0, 0, 0, 0), *counts, strict=True))
     return keys, key_bytes, old, old_bytes
 
 
-def _text(prefix: bytes) -> str:
+def _decode_prefix(prefix: bytes) -> str:
     """Decode a prefix with escapes, so that different prefixes always give different strings."""
     return prefix.replace(b"\\", b"\\\\").decode(errors="backslashreplace")

@@ -11,9 +11,9 @@ from typing import Any
 from pydantic import ValidationError
 
 UNKNOWN_KEY = "is not a known key"
-NO_MAPPING = "must be a mapping"
+NOT_A_MAPPING = "must be a mapping"
 MISSING = "is missing"
-_TEXTS = {
+_MESSAGES = {
     "extra_forbidden": UNKNOWN_KEY,
     "missing": MISSING,
     "string_pattern_mismatch": "must match the pattern {pattern}",
@@ -31,7 +31,7 @@ _TEXTS = {
     "timezone_aware": "must include a time zone, such as Z",
     "path_type": "must be a path",
 }
-_KINDS = {
+_TYPE_DESCRIPTIONS = {
     "string": "text",
     "int": "an integer",
     "float": "a number",
@@ -49,7 +49,7 @@ _KINDS = {
 }
 
 
-def mistakes(error: ValidationError) -> Iterator[tuple[str, str]]:
+def describe_validation_errors(error: ValidationError) -> Iterator[tuple[str, str]]:
     """Yield the dotted path and the message of each validation error. The path is empty for the root.
 
     A "too short" error is omitted for a list that has invalid entries, because those entries are already reported.
@@ -59,26 +59,29 @@ def mistakes(error: ValidationError) -> Iterator[tuple[str, str]]:
     for item in items:
         if item["type"] == "too_short" and item["loc"] in parent_paths:
             continue
-        yield ".".join(str(part) for part in item["loc"]), _said(item["type"], item["msg"], item.get("ctx") or {})
+        yield (
+            ".".join(str(part) for part in item["loc"]),
+            _format_message(item["type"], item["msg"], item.get("ctx") or {}),
+        )
 
 
-def _said(error_type: str, message: str, context: Mapping[str, Any]) -> str:
-    if error_type in _TEXTS:
-        return _TEXTS[error_type].format_map(context)
+def _format_message(error_type: str, message: str, context: Mapping[str, Any]) -> str:
+    if error_type in _MESSAGES:
+        return _MESSAGES[error_type].format_map(context)
     if error_type in ("too_short", "too_long"):
-        return _length(error_type, context, one="entry", several="entries")
+        return _format_length_error(error_type, context, singular="entry", plural="entries")
     if error_type in ("string_too_short", "string_too_long"):
-        return _length(error_type, context, one="character", several="characters")
+        return _format_length_error(error_type, context, singular="character", plural="characters")
     if error_type in ("value_error", "assertion_error"):
         return message.removeprefix("Value error, ").removeprefix("Assertion failed, ")
     family, _, suffix = error_type.rpartition("_")
-    expected = _KINDS.get(family.split("_")[0])
+    expected = _TYPE_DESCRIPTIONS.get(family.split("_")[0])
     if expected and suffix in ("type", "parsing", "size", "unicode"):
         return f"must be {expected}"
     return message[:1].lower() + message[1:]  # Fall back to pydantic's message, lowercased to continue a sentence.
 
 
-def _length(error_type: str, context: Mapping[str, Any], *, one: str, several: str) -> str:
+def _format_length_error(error_type: str, context: Mapping[str, Any], *, singular: str, plural: str) -> str:
     is_short = error_type.endswith("short")
     number = int(context.get("min_length" if is_short else "max_length", 0))
-    return f"must have {'at least' if is_short else 'at most'} {number} {one if number == 1 else several}"
+    return f"must have {'at least' if is_short else 'at most'} {number} {singular if number == 1 else plural}"

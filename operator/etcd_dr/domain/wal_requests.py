@@ -9,10 +9,10 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import NamedTuple
 
-from etcd_dr.domain.protobuf import Malformed, signed
-from etcd_dr.domain.write_ahead_log import Part, _number_at, parts
+from etcd_dr.domain.protobuf import MalformedProtobuf, to_int64
+from etcd_dr.domain.write_ahead_log import FieldSpan, locate_fields, read_varint_at
 
-_NOTHING = hash(b"")
+_EMPTY_VALUE_HASH = hash(b"")
 _V2 = 2
 _PUT = 4
 _DELETE = 5
@@ -23,11 +23,11 @@ _ALARM = 10
 _TXN_TAG = _TXN << 3 | 2
 _HEADER_TAG = 0xA2
 """The first tag byte of the request header (field 100), which etcd writes last."""
-_DEEPEST = 8
+_MAX_TXN_DEPTH = 8
 """The nesting limit for transactions. etcd's clients do not normally nest them."""
 
 
-class Put(NamedTuple):
+class WalPut(NamedTuple):
     """A request to write a key.
 
     The value stays in the WAL file, and is represented by its offset, its size and its Python `hash`. `size_bytes` is
@@ -35,13 +35,13 @@ class Put(NamedTuple):
     """
 
     key: bytes
-    place: int
+    value_offset: int
     size_bytes: int
     digest: int
     lease: int | None
 
 
-class Delete(NamedTuple):
+class WalDelete(NamedTuple):
     """A request to delete `key`, or the range from `key` up to but excluding `end`.
 
     If `end` is a single zero byte, the range has no upper bound.
@@ -51,17 +51,17 @@ class Delete(NamedTuple):
     end: bytes
 
 
-class Grant(NamedTuple):
+class WalLeaseGrant(NamedTuple):
     lease: int
 
 
-class Revoke(NamedTuple):
+class WalLeaseRevoke(NamedTuple):
     """A request to revoke a lease, which deletes the keys that are attached to it."""
 
     lease: int
 
 
-class AlarmRequest(NamedTuple):
+class WalAlarm(NamedTuple):
     """A request to raise or clear an alarm.
 
     etcd rejects writes while an alarm is active, but still allows deletions during a NOSPACE alarm (`kind` 1).
@@ -91,55 +91,57 @@ class CompareResult(IntEnum):
     NOT_EQUAL = 3
 
 
-class Compare(NamedTuple):
+class WalCompare(NamedTuple):
     """A transaction condition. If the condition compares a value, `operand` is the hash of that value."""
 
     key: bytes
     target: int
     relation: int
-    number: int
+    operand: int
     is_range: bool
 
 
-class Txn(NamedTuple):
+class WalTxn(NamedTuple):
     """A transaction that atomically applies `then` if all conditions are true, and `otherwise` if not."""
 
-    conditions: tuple[Compare, ...]
-    then: tuple[Step, ...]
-    otherwise: tuple[Step, ...]
+    conditions: tuple[WalCompare, ...]
+    then: tuple[WalOperation, ...]
+    otherwise: tuple[WalOperation, ...]
 
 
 _MOD = int(CompareTarget.MOD)
 _EQUAL = int(CompareResult.EQUAL)
-Step = Put | Delete | Grant | Revoke | AlarmRequest | Txn
+WalOperation = WalPut | WalDelete | WalLeaseGrant | WalLeaseRevoke | WalAlarm | WalTxn
 
 
-def read_request(
-    raw: bytes, offset: int, end: int, *, base: int, names: dict[bytes, bytes] | None = None
-) -> Step | None:
+def parse_wal_request(
+    raw: bytes, offset: int, end: int, *, base: int, key_cache: dict[bytes, bytes] | None = None
+) -> WalOperation | None:
     """Parse the request in `raw[offset:end]`, or return None if it is invalid or cannot affect any keys.
 
     `base` is added to the offsets of values. `key_cache` interns the keys, so that repeated keys share one object.
     """
     try:
         if raw[offset] == _TXN_TAG:
-            update = _usual(raw, offset + 1, end, base, {} if names is None else names)
+            update = _parse_conditional_put(raw, offset + 1, end, base, {} if key_cache is None else key_cache)
             if update is not None:
                 return update
-    except (IndexError, Malformed):
+    except (IndexError, MalformedProtobuf):
         pass  # Fall back to the general parser.
     try:
-        for number, start, stop in parts(raw, offset, end):
+        for number, start, stop in locate_fields(raw, offset, end):
             if number == _V2:
                 return None
             if stop >= 0 and _PUT <= number <= _ALARM:
-                return _step(raw, number, start, stop, base)
-    except Malformed:  # etcd never logs a malformed request.
+                return _parse_request_field(raw, number, start, stop, base)
+    except MalformedProtobuf:  # etcd never logs a malformed request.
         return None
     return None
 
 
-def _usual(raw: bytes, offset: int, end: int, base: int, key_cache: dict[bytes, bytes]) -> Txn | None:
+def _parse_conditional_put(
+    raw: bytes, offset: int, end: int, base: int, key_cache: dict[bytes, bytes]
+) -> WalTxn | None:
     """Parse a transaction that writes one key if its modification revision matches.
 
     Nearly all Kubernetes writes have this form, and this fast path is three times as fast as the general parser.
@@ -154,12 +156,12 @@ def _usual(raw: bytes, offset: int, end: int, base: int, key_cache: dict[bytes, 
         return None
     key = raw[offset + 7 : offset + 7 + size]
     offset += 7 + size
-    revision, offset = _number_at(raw, offset + 1) if raw[offset] == 0x30 else (0, 0)
+    revision, offset = read_varint_at(raw, offset + 1) if raw[offset] == 0x30 else (0, 0)
     if offset != condition_end or raw[offset] != 0x12:
         return None
-    size, offset = _number_at(raw, offset + 1)
+    size, offset = read_varint_at(raw, offset + 1)
     then_end = offset + size
-    size, offset = _number_at(raw, offset + 1) if raw[offset] == 0x12 else (0, 0)
+    size, offset = read_varint_at(raw, offset + 1) if raw[offset] == 0x12 else (0, 0)
     if (
         offset + size != then_end
         or raw[offset] != 0x0A
@@ -168,64 +170,64 @@ def _usual(raw: bytes, offset: int, end: int, base: int, key_cache: dict[bytes, 
     ):
         return None
     offset += 2 + len(key)
-    size, offset = _number_at(raw, offset + 1) if raw[offset] == 0x12 else (0, end)
+    size, offset = read_varint_at(raw, offset + 1) if raw[offset] == 0x12 else (0, end)
     value_end = offset + size
     if value_end != then_end:  # The put has a lease.
         return None
     rest = then_end
     if rest < end and raw[rest] == 0x1A:  # The failure branch may only read the key.
-        size, rest = _number_at(raw, rest + 1)
-        rest = rest + size if raw[rest] == 0x0A and rest + size == sum(_number_at(raw, rest + 1)) else -1
+        size, rest = read_varint_at(raw, rest + 1)
+        rest = rest + size if raw[rest] == 0x0A and rest + size == sum(read_varint_at(raw, rest + 1)) else -1
     if rest != end and (rest < 0 or raw[rest] != _HEADER_TAG):
         return None
     key = key_cache.setdefault(key, key)
-    put = Put(key, base + offset, value_end - offset, hash(raw[offset:value_end]), 0)
-    return Txn((Compare(key, _MOD, _EQUAL, revision, False),), (put,), ())
+    put = WalPut(key, base + offset, value_end - offset, hash(raw[offset:value_end]), 0)
+    return WalTxn((WalCompare(key, _MOD, _EQUAL, revision, False),), (put,), ())
 
 
-def _step(raw: bytes, kind: int, offset: int, end: int, base: int) -> Step | None:
+def _parse_request_field(raw: bytes, kind: int, offset: int, end: int, base: int) -> WalOperation | None:
     if kind in (_PUT, _DELETE, _TXN):
-        return _operation(raw, kind, offset, end, base, depth=0)
-    values = {number: signed(value) for number, value, stop in parts(raw, offset, end) if stop < 0}
-    operation: Step | None = None
+        return _parse_operation(raw, kind, offset, end, base, depth=0)
+    values = {number: to_int64(value) for number, value, stop in locate_fields(raw, offset, end) if stop < 0}
+    operation: WalOperation | None = None
     if kind == _GRANT:
-        operation = Grant(values.get(2, 0))
+        operation = WalLeaseGrant(values.get(2, 0))
     elif kind == _REVOKE:
-        operation = Revoke(values.get(1, 0))
+        operation = WalLeaseRevoke(values.get(1, 0))
     elif kind == _ALARM and values.get(1, 0):  # Action 0 only lists the alarms.
-        operation = AlarmRequest(values.get(2, 0), values.get(3, 0), is_raised=values[1] == 1)
+        operation = WalAlarm(values.get(2, 0), values.get(3, 0), is_raised=values[1] == 1)
     return operation
 
 
-def _operation(raw: bytes, kind: int, offset: int, end: int, base: int, *, depth: int) -> Step | None:
+def _parse_operation(raw: bytes, kind: int, offset: int, end: int, base: int, *, depth: int) -> WalOperation | None:
     if kind == _PUT:
-        return _put(raw, offset, end, base)
+        return _parse_put(raw, offset, end, base)
     if kind == _DELETE:
-        return _delete(raw, offset, end)
-    return _txn(raw, offset, end, base, depth=depth) if kind == _TXN else None
+        return _parse_delete(raw, offset, end)
+    return _parse_txn(raw, offset, end, base, depth=depth) if kind == _TXN else None
 
 
-def _txn(raw: bytes, offset: int, end: int, base: int, *, depth: int) -> Txn | None:
+def _parse_txn(raw: bytes, offset: int, end: int, base: int, *, depth: int) -> WalTxn | None:
     """Parse a transaction, or return None if it is read-only."""
-    if depth == _DEEPEST:
-        raise Malformed("transactions are nested too deeply")
-    conditions: list[Compare] = []
-    branches: tuple[list[Step], list[Step]] = ([], [])
-    for number, start, stop in parts(raw, offset, end):
+    if depth == _MAX_TXN_DEPTH:
+        raise MalformedProtobuf("transactions are nested too deeply")
+    conditions: list[WalCompare] = []
+    branches: tuple[list[WalOperation], list[WalOperation]] = ([], [])
+    for number, start, stop in locate_fields(raw, offset, end):
         if number == 1 and stop >= 0:
-            conditions.append(_condition(raw, parts(raw, start, stop)))
+            conditions.append(_parse_condition(raw, locate_fields(raw, start, stop)))
         elif number in (2, 3) and stop >= 0:
-            for kind, inner, inner_end in parts(raw, start, stop):
+            for kind, inner, inner_end in locate_fields(raw, start, stop):
                 # The field numbers of RequestOp (rpc.proto) are two less than in InternalRaftRequest.
                 operation = (
-                    _operation(raw, kind + 2, inner, inner_end, base, depth=depth + 1) if inner_end >= 0 else None
+                    _parse_operation(raw, kind + 2, inner, inner_end, base, depth=depth + 1) if inner_end >= 0 else None
                 )
                 if operation is not None:
                     branches[number - 2].append(operation)
-    return Txn(tuple(conditions), tuple(branches[0]), tuple(branches[1])) if branches != ([], []) else None
+    return WalTxn(tuple(conditions), tuple(branches[0]), tuple(branches[1])) if branches != ([], []) else None
 
 
-def _condition(raw: bytes, spans: list[Part]) -> Compare:
+def _parse_condition(raw: bytes, spans: list[FieldSpan]) -> WalCompare:
     key = b""
     target = 0
     relation = 0
@@ -239,21 +241,21 @@ def _condition(raw: bytes, spans: list[Part]) -> Compare:
         elif tag == 1:
             relation = value
         elif tag in (4, 5, 6, 8):
-            operand = signed(value)
+            operand = to_int64(value)
         elif tag == 7:
             operand = hash(raw[value:stop])
         elif tag == 64:
             is_range = True
-    return Compare(key, target, relation, operand, is_range)
+    return WalCompare(key, target, relation, operand, is_range)
 
 
-def _put(raw: bytes, offset: int, end: int, base: int) -> Put:
+def _parse_put(raw: bytes, offset: int, end: int, base: int) -> WalPut:
     key = b""
     value_offset = 0
     size = 0
-    digest = _NOTHING
+    digest = _EMPTY_VALUE_HASH
     lease: int | None = 0
-    for tag, value, stop in parts(raw, offset, end):
+    for tag, value, stop in locate_fields(raw, offset, end):
         if tag == 1:
             key = raw[value:stop]
         elif tag == 2:
@@ -261,14 +263,14 @@ def _put(raw: bytes, offset: int, end: int, base: int) -> Put:
             size = stop - value
             digest = hash(raw[value:stop])
         elif tag == 3:
-            lease = signed(value)
+            lease = to_int64(value)
         elif tag == 5 and value:
             size = -1
         elif tag == 6 and value:
             lease = None
-    return Put(key, value_offset, size, digest, lease)
+    return WalPut(key, value_offset, size, digest, lease)
 
 
-def _delete(raw: bytes, offset: int, end: int) -> Delete:
-    values = {number: raw[value:stop] for number, value, stop in parts(raw, offset, end) if stop >= 0}
-    return Delete(values.get(1, b""), values.get(2, b""))
+def _parse_delete(raw: bytes, offset: int, end: int) -> WalDelete:
+    values = {number: raw[value:stop] for number, value, stop in locate_fields(raw, offset, end) if stop >= 0}
+    return WalDelete(values.get(1, b""), values.get(2, b""))

@@ -21,26 +21,26 @@ from dataclasses import dataclass, field
 
 from crc32c import crc32c
 
-from etcd_dr.domain.protobuf import Malformed, fields
+from etcd_dr.domain.protobuf import MalformedProtobuf, iter_fields
 
 _LENGTH = struct.Struct("<Q")
-_SIZE_BITS = (1 << 56) - 1
+_SIZE_MASK = (1 << 56) - 1
 _SHIFTS = range(7, 70, 7)
-_MOST = (1 << 64) - 1
+_UINT64_MASK = (1 << 64) - 1
 _METADATA = 1
 _ENTRY = 2
 _STATE = 3
 _CHECKSUM = 4
 _SNAPSHOT = 5
-HEAD_BYTES = 4096
+WAL_HEAD_BYTES = 4096
 """The number of leading bytes that are needed to read the member and cluster IDs from a WAL file."""
 
 
-Part = tuple[int, int, int]
+FieldSpan = tuple[int, int, int]
 """A protobuf field as `(number, start, end)` if it is length-delimited, or `(number, value, -1)` if it is a varint."""
 
 
-def _number_at(raw: bytes, offset: int) -> tuple[int, int]:
+def read_varint_at(raw: bytes, offset: int) -> tuple[int, int]:
     """Decode the unsigned varint at `offset`, and return its value and the next offset.
 
     Raises IndexError if the varint is truncated, and MalformedProtobuf if it is too long.
@@ -55,27 +55,27 @@ def _number_at(raw: bytes, offset: int) -> tuple[int, int]:
         offset += 1
         value |= (byte & 0x7F) << shift
         if byte < 0x80:
-            return value & _MOST, offset
-    raise Malformed(f"unterminated varint before byte {offset}")
+            return value & _UINT64_MASK, offset
+    raise MalformedProtobuf(f"unterminated varint before byte {offset}")
 
 
-def parts(raw: bytes, offset: int, end: int) -> list[Part]:
+def locate_fields(raw: bytes, offset: int, end: int) -> list[FieldSpan]:
     """Locate the fields of the protobuf message in `raw[offset:end]` without copying them.
 
     The general parser in `domain/protobuf.py` would dominate the time needed to read a 300 MB log. Raises
     MalformedProtobuf if the message is invalid.
     """
-    spans: list[Part] = []
+    spans: list[FieldSpan] = []
     try:
         while offset < end:
             tag = raw[offset]
             value = raw[offset + 1]
             offset += 2
             if tag > 0x7F:
-                tag, offset = _number_at(raw, offset - 2)
-                value, offset = _number_at(raw, offset)
+                tag, offset = read_varint_at(raw, offset - 2)
+                value, offset = read_varint_at(raw, offset)
             elif value > 0x7F:
-                value, offset = _number_at(raw, offset - 1)
+                value, offset = read_varint_at(raw, offset - 1)
             wire_type = tag & 7
             if wire_type == 2:
                 spans.append((tag >> 3, offset, offset + value))
@@ -83,15 +83,15 @@ def parts(raw: bytes, offset: int, end: int) -> list[Part]:
             elif wire_type == 0:
                 spans.append((tag >> 3, value, -1))
             else:  # The WAL uses only varint and length-delimited fields.
-                raise Malformed(f"unsupported wire type {wire_type}")
+                raise MalformedProtobuf(f"unsupported wire type {wire_type}")
     except IndexError as error:
-        raise Malformed("the message is truncated") from error
+        raise MalformedProtobuf("the message is truncated") from error
     if offset != end:
-        raise Malformed("a field extends past the end of its message")
+        raise MalformedProtobuf("a field extends past the end of its message")
     return spans
 
 
-def written_part(chunks: Iterable[bytes]) -> bytes:
+def read_written_wal(chunks: Iterable[bytes]) -> bytes:
     """Read the chunks of a WAL file up to the end of the written data.
 
     etcd preallocates 64 MB for each file, so the remaining chunks are not consumed.
@@ -102,14 +102,14 @@ def written_part(chunks: Iterable[bytes]) -> bytes:
         buffer += chunk
         while offset + _LENGTH.size <= len(buffer):
             (frame,) = _LENGTH.unpack_from(buffer, offset)
-            if not frame & _SIZE_BITS:
+            if not frame & _SIZE_MASK:
                 return bytes(buffer[:offset])
-            offset = _end_of(frame, offset + _LENGTH.size)
+            offset = _frame_end(frame, offset + _LENGTH.size)
     return bytes(buffer)
 
 
 @dataclass(slots=True)
-class LogFile:
+class ParsedWalFile:
     """The parsed contents of one WAL file."""
 
     entries: list[tuple[int, int, int]] = field(default_factory=list)
@@ -125,49 +125,49 @@ class LogFile:
     """The reason why parsing stopped early, or an empty string."""
 
 
-def read_log_file(raw: bytes) -> LogFile:
+def parse_wal_file(raw: bytes) -> ParsedWalFile:
     """Parse a WAL file up to the end of the written data or the first damaged record."""
-    wal_file = LogFile()
+    wal_file = ParsedWalFile()
     offset = 0
     checksum = 0
     view = memoryview(raw)
     last_frame_offset = len(raw) - _LENGTH.size
     while offset <= last_frame_offset:
         (frame,) = _LENGTH.unpack_from(raw, offset)
-        size = frame & _SIZE_BITS
+        size = frame & _SIZE_MASK
         if not size:
             break  # The rest of the file is preallocated space.
         start = offset + _LENGTH.size
         end = start + size
-        offset = _end_of(frame, start)
+        offset = _frame_end(frame, start)
         try:
-            kind, stored_crc, data_start, data_end = _record(raw, start, end)
+            kind, stored_crc, data_start, data_end = _parse_record(raw, start, end)
             checksum = stored_crc if kind == _CHECKSUM else crc32c(view[data_start:data_end], checksum)
             if stored_crc == checksum:
-                _take(wal_file, raw, kind, data_start, data_end)
+                _add_record(wal_file, raw, kind, data_start, data_end)
                 continue
             wal_file.problem = f"checksum mismatch in the record at byte {start - _LENGTH.size}"
-        except (Malformed, IndexError) as error:
+        except (MalformedProtobuf, IndexError) as error:
             wal_file.problem = f"invalid record at byte {start - _LENGTH.size}: {error}"
         break
     return wal_file
 
 
-def _end_of(frame: int, start: int) -> int:
+def _frame_end(frame: int, start: int) -> int:
     """Return the end offset of the record at `start`, including its padding."""
-    return start + (frame & _SIZE_BITS) + ((frame >> 56) & 7 if frame >> 63 else 0)
+    return start + (frame & _SIZE_MASK) + ((frame >> 56) & 7 if frame >> 63 else 0)
 
 
-def _record(raw: bytes, start: int, end: int) -> tuple[int, int, int, int]:
+def _parse_record(raw: bytes, start: int, end: int) -> tuple[int, int, int, int]:
     """Return a record's type, its checksum, and the start and end offsets of its data."""
     if raw[start] == 0x08 and raw[start + 2] == 0x10:  # Fast path for the field order that etcd writes.
-        stored_crc, offset = _number_at(raw, start + 3)
+        stored_crc, offset = read_varint_at(raw, start + 3)
         if raw[offset] == 0x1A:
-            size, offset = _number_at(raw, offset + 1)
+            size, offset = read_varint_at(raw, offset + 1)
             if offset + size == end:
                 return raw[start + 1], stored_crc, offset, end
     kind = stored_crc = data_start = data_end = 0
-    for number, value, value_end in parts(raw, start, end):
+    for number, value, value_end in locate_fields(raw, start, end):
         if number == 3 and value_end >= 0:
             data_start = value
             data_end = value_end
@@ -178,22 +178,22 @@ def _record(raw: bytes, start: int, end: int) -> tuple[int, int, int, int]:
     return kind, stored_crc, data_start, data_end
 
 
-def _take(wal_file: LogFile, raw: bytes, kind: int, data_start: int, data_end: int) -> None:
+def _add_record(wal_file: ParsedWalFile, raw: bytes, kind: int, data_start: int, data_end: int) -> None:
     if kind == _ENTRY:
-        wal_file.entries.append(_entry(raw, data_start, data_end))
+        wal_file.entries.append(_parse_entry(raw, data_start, data_end))
     elif kind == _STATE:
         wal_file.commit = max(
-            wal_file.commit, *(value for number, value, _ in parts(raw, data_start, data_end) if number == 3), 0
+            wal_file.commit, *(value for number, value, _ in locate_fields(raw, data_start, data_end) if number == 3), 0
         )
     elif kind == _SNAPSHOT:
-        index = max((value for number, value, _ in parts(raw, data_start, data_end) if number == 1), default=0)
+        index = max((value for number, value, _ in locate_fields(raw, data_start, data_end) if number == 1), default=0)
         wal_file.is_restored |= index > 0 and all(start < 0 for _, start, _ in wal_file.entries)
 
 
-def _entry(raw: bytes, data_start: int, data_end: int) -> tuple[int, int, int]:
+def _parse_entry(raw: bytes, data_start: int, data_end: int) -> tuple[int, int, int]:
     """Return an entry's raft index and the start and end offsets of its data."""
     entry_type = index = start = end = 0
-    for number, value, value_end in parts(raw, data_start, data_end):
+    for number, value, value_end in locate_fields(raw, data_start, data_end):
         if number == 4 and value_end >= 0:
             start = value
             end = value_end
@@ -226,7 +226,7 @@ def read_wal_identity(head: bytes) -> WalIdentity:
     """
     for kind, data, _ in _head_records(head):
         if kind == _METADATA:
-            return _identity(data)
+            return _parse_identity(data)
     raise WalUnreadable("the metadata record is missing at the start of the file")
 
 
@@ -252,12 +252,12 @@ def _head_records(head: bytes) -> Iterator[tuple[int, bytes, int]]:
     checksum = 0
     while offset + _LENGTH.size <= len(head):
         (frame,) = _LENGTH.unpack_from(head, offset)
-        size = frame & _SIZE_BITS
+        size = frame & _SIZE_MASK
         start = offset + _LENGTH.size
         if not size:
             break  # The rest of the file is preallocated space.
-        record = _message(head[start : start + size])
-        offset = _end_of(frame, start)
+        record = _parse_fields(head[start : start + size])
+        offset = _frame_end(frame, start)
         kind = record.get(1, 0)
         stored_crc = record.get(2, 0)
         data = record.get(3, b"")
@@ -272,8 +272,8 @@ def _head_records(head: bytes) -> Iterator[tuple[int, bytes, int]]:
         yield kind, data, offset
 
 
-def _identity(data: bytes) -> WalIdentity:
-    metadata = _message(data)
+def _parse_identity(data: bytes) -> WalIdentity:
+    metadata = _parse_fields(data)
     member = metadata.get(1, 0)
     cluster = metadata.get(2, 0)
     if not isinstance(member, int) or not isinstance(cluster, int):
@@ -283,8 +283,8 @@ def _identity(data: bytes) -> WalIdentity:
     return WalIdentity(member_id=member, cluster_id=cluster)
 
 
-def _message(raw: bytes) -> dict[int, int | bytes]:
+def _parse_fields(raw: bytes) -> dict[int, int | bytes]:
     try:
-        return dict(fields(raw))
-    except Malformed as error:
+        return dict(iter_fields(raw))
+    except MalformedProtobuf as error:
         raise WalUnreadable("a record is truncated or invalid") from error

@@ -14,7 +14,7 @@ from typing import Any
 
 import yaml
 
-_WORDS = frozenset(("y", "n", "yes", "no", "on", "off", "true", "false", "null", "~", "=", "<<", ""))
+_RESERVED_WORDS = frozenset(("y", "n", "yes", "no", "on", "off", "true", "false", "null", "~", "=", "<<", ""))
 _NUMBER = re.compile(
     r"""[-+]?(?:
         (?:\.[0-9]+|[0-9]+(?:\.[0-9]*)?)(?:e[-+]?[0-9]*)?   # 12, 1.5, .5, 1e3, 12345e67
@@ -29,19 +29,19 @@ _UNPRINTABLE = re.compile("[^\n\t\x20-\x7e\xa0-\u2027\u202a-\ud7ff\ue000-\ufefe\
 """Matches characters that must be escaped: control characters, carriage returns and YAML 1.1's extra line breaks."""
 
 
-def yaml_text(document: object) -> str:
+def dump_yaml(document: object) -> str:
     """Serialize a document as YAML, with the original key order and a trailing newline."""
     return str(yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=1 << 30))
 
 
-def _style(text: str) -> str | None:
+def _scalar_style(text: str) -> str | None:
     """Return the YAML scalar style for a string, or None to let PyYAML choose."""
     if _UNPRINTABLE.search(text):
         return '"'
     if "\n" in text:
         return "|"
     # go-yaml removes underscores before it parses a number.
-    is_ambiguous = text.lower() in _WORDS or _NUMBER.fullmatch(text.replace("_", ""))
+    is_ambiguous = text.lower() in _RESERVED_WORDS or _NUMBER.fullmatch(text.replace("_", ""))
     return "'" if is_ambiguous else None
 
 
@@ -50,7 +50,7 @@ class _Dumper(yaml.SafeDumper):
         return True
 
     def represent_text(self, text: str) -> yaml.ScalarNode:
-        return self.represent_scalar("tag:yaml.org,2002:str", text, style=_style(text))
+        return self.represent_scalar("tag:yaml.org,2002:str", text, style=_scalar_style(text))
 
     def analyze_scalar(self, scalar: str) -> Any:
         """Allow block style for text with tabs or trailing spaces, which PyYAML avoids although parsers preserve

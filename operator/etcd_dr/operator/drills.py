@@ -7,13 +7,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from etcd_dr.domain.changes.choosing import MomentToDrill, moment_by_chance
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.changes.selection import DrillRestorePoint, pick_random_restore_point
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import SnapshotDamaged, StoreDenied
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.scope import ClusterScope
-from etcd_dr.ports.machine import ScratchDirectories
+from etcd_dr.ports.files import ScratchDirectories
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.snapshots.drill import DrillOutcome, drill_restore
 from etcd_dr.workflows.snapshots.verify import VerifyOutcome
@@ -32,20 +32,20 @@ class _PlaintextCopy:
         self.path = self._directories.add_file(self._directory, source)
 
 
-class DrillRuns:
+class OperatorDrillRunner:
     """Runs the restore drills of one cluster. This class is thread-safe, and errors from `drill_restore` propagate."""
 
     def __init__(self, scope: ClusterScope) -> None:
         self._scope = scope
 
-    def run_any(self, catalogue: Catalogue, newest: Snapshot, ports: ConfiguredToolset) -> None:
+    def run_scheduled(self, catalog: Catalog, newest: Snapshot, ports: ConfiguredToolset) -> None:
         """Test a restore to a point in time between the last two snapshots if possible, or else a restore of `newest`.
 
         Raises SnapshotDamaged if the change log cannot be replayed.
         """
-        outcome = self._run_moment(catalogue, ports) or self.run(newest, ports)
-        need_recorded(outcome)
-        if (failed := outcome.failed_moment) is not None:
+        outcome = self._run_point_in_time(catalog, ports) or self.run(newest, ports)
+        raise_if_not_recorded(outcome)
+        if (failed := outcome.failed_restore_point) is not None:
             raise SnapshotDamaged(
                 f"cannot restore revision {failed.revision} from the change log: {failed.detail}",
                 subject=f"change log after snapshot {outcome.snapshot.id}",
@@ -61,42 +61,51 @@ class DrillRuns:
         ports: ConfiguredToolset,
         *,
         copy: Path | None = None,
-        moment: MomentToDrill | None = None,
+        restore_point: DrillRestorePoint | None = None,
     ) -> DrillOutcome:
         """Run a drill of a stored snapshot, or of its unencrypted `copy` if given, and count the result."""
         target = self._scope.target
         outcome = drill_restore(
-            snapshot, ports=ports, settings=target.drill, objective=target.objectives.rto, scratch=copy, moment=moment
+            snapshot,
+            dependencies=ports,
+            settings=target.drill,
+            objective=target.objectives.rto,
+            scratch=copy,
+            restore_point=restore_point,
         )
-        self._scope.count("drill", result=outcome.proof.result.value)
+        self._scope.count("drill", result=outcome.verification.result.value)
         return outcome
 
     @contextmanager
-    def keeping_copy(self, ports: ConfiguredToolset) -> Iterator[_PlaintextCopy]:
+    def temporary_copy(self, ports: ConfiguredToolset) -> Iterator[_PlaintextCopy]:
         """Provide scratch space for an unencrypted copy of the next snapshot, and delete the copy on exit."""
-        catalogue = self._scope.state.catalogue
-        newest = catalogue.newest if catalogue else None
+        catalog = self._scope.state.catalog
+        newest = catalog.newest if catalog else None
         size_bytes = newest.summary.database_bytes if newest else 0
         with ports.directories.open(expected_bytes=size_bytes) as directory:
             yield _PlaintextCopy(ports.directories, directory)
 
-    def _run_moment(self, catalogue: Catalogue, ports: ConfiguredToolset) -> DrillOutcome | None:
+    def _run_point_in_time(self, catalog: Catalog, ports: ConfiguredToolset) -> DrillOutcome | None:
         """Test a random restore point between the last two snapshots, or return None if the change log has none."""
         log = self._scope.state.changes
         rng = random.Random(ports.context.tokens.token())  # noqa: S311 - not used for security
-        selection = moment_by_chance(catalogue, log, rng) if log is not None else None
-        return self.run(selection.moment.snapshot, ports, moment=selection) if selection is not None else None
+        selection = pick_random_restore_point(catalog, log, rng) if log is not None else None
+        return (
+            self.run(selection.restore_point.snapshot, ports, restore_point=selection)
+            if selection is not None
+            else None
+        )
 
 
-def opens(ports: ConfiguredToolset, snapshot: Snapshot) -> bool:
+def can_read_snapshot(ports: ConfiguredToolset, snapshot: Snapshot) -> bool:
     """Return whether the snapshot is unencrypted or the operator has a private key."""
     return not snapshot.summary.is_encrypted or ports.decoder.has_identities
 
 
-def need_recorded(outcome: DrillOutcome | VerifyOutcome) -> None:
+def raise_if_not_recorded(outcome: DrillOutcome | VerifyOutcome) -> None:
     """Raise StoreError if the result could not be saved, because the next run would then repeat the work.
 
     A permission error is ignored, on the assumption that read-only credentials are intentional.
     """
-    if outcome.refusal is not None and not isinstance(outcome.refusal, StoreDenied):
-        raise outcome.refusal
+    if outcome.store_error is not None and not isinstance(outcome.store_error, StoreDenied):
+        raise outcome.store_error

@@ -7,39 +7,39 @@ from threading import Lock
 
 from etcd_dr.config.cluster import WatchSection
 from etcd_dr.errors import FileUnreadable
-from etcd_dr.operator.jobs import held
+from etcd_dr.operator.jobs import try_lock
 from etcd_dr.operator.logs import log_failure
 from etcd_dr.operator.scope import ClusterScope
-from etcd_dr.operator.snapshots import TAKEN_BY, SnapshotRuns
+from etcd_dr.operator.snapshots import TAKEN_BY, SnapshotRunner
 from etcd_dr.ports.context import raise_if_cancelled
-from etcd_dr.wiring.toolset import watch_order
-from etcd_dr.workflows.readiness.terms import drill_schedule
-from etcd_dr.workflows.watched.look import WatchOrder, watch_files
-from etcd_dr.workflows.watched.store import WatchedFiles
+from etcd_dr.wiring.toolset import make_scan_request
+from etcd_dr.workflows.external_backups.scan import BackupScanRequest, scan_backups
+from etcd_dr.workflows.external_backups.store import ExternalBackupFiles
+from etcd_dr.workflows.readiness.settings import drill_schedule
 
-_FILES_AT_ONCE = 5
+_FILES_PER_BATCH = 5
 
 
-class WatchRuns:
+class ExternalBackupJob:
     """Scans the backups that an external tool writes. The job does nothing if `files` is None.
 
     Files are read in batches, newest first. The catalog is reloaded after each batch, so results appear while older
     files are still being read.
     """
 
-    def __init__(self, scope: ClusterScope, files: WatchedFiles | None, runs: SnapshotRuns) -> None:
+    def __init__(self, scope: ClusterScope, files: ExternalBackupFiles | None, runs: SnapshotRunner) -> None:
         self._scope = scope
         self._runs = runs
         self._files = files
-        self._looking = Lock()
+        self._scan_lock = Lock()
 
-    def look(self) -> None:
+    def run(self) -> None:
         """Read all new backup files, unless a scan is already running."""
-        with held(self._looking) as acquired:
+        with try_lock(self._scan_lock) as acquired:
             if acquired:
-                self._look()
+                self._scan()
 
-    def _look(self) -> None:
+    def _scan(self) -> None:
         scope = self._scope
         files = self._files
         section = self._scope.target.watch
@@ -53,20 +53,20 @@ class WatchRuns:
                 has_more_files = True
                 while has_more_files:
                     raise_if_cancelled(term.cancellation)
-                    options = self._order(section)
-                    outcome = watch_files(options, files, ports=scope.tools(term.cancellation))
-                    has_more_files = outcome.is_behind
-                    scope.read_catalogue()
+                    options = self._build_options(section)
+                    outcome = scan_backups(options, files, dependencies=scope.tools(term.cancellation))
+                    has_more_files = outcome.has_backlog
+                    scope.read_catalog()
                     has_new_files = has_new_files or outcome.read > 0
             schedule = drill_schedule(scope.target, cluster=scope.cluster)
             if has_new_files and schedule is not None:
                 with scope.job("drill"):  # run the first drill as soon as there is a backup to test
                     self._runs.drill_if_due(schedule, term)
 
-    def _order(self, section: WatchSection) -> WatchOrder:
+    def _build_options(self, section: WatchSection) -> BackupScanRequest:
         """Build the scan options. If the token file is unreadable, log a warning and continue without it."""
         scope = self._scope
-        build_options = partial(watch_order, taken_by=TAKEN_BY, newest=section.newest, at_once=_FILES_AT_ONCE)
+        build_options = partial(make_scan_request, taken_by=TAKEN_BY, newest=section.newest, at_once=_FILES_PER_BATCH)
         try:
             return build_options(scope.target)
         except FileUnreadable as error:

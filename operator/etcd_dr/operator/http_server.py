@@ -23,7 +23,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 @dataclass(frozen=True, slots=True)
-class HealthAnswer:
+class HttpProbeResponse:
     """The response to an HTTP probe: the overall result and one line per check."""
 
     ok: bool
@@ -33,9 +33,9 @@ class HealthAnswer:
 def build_app(
     *,
     registry: CollectorRegistry,
-    healthz: Callable[[], HealthAnswer],
-    readyz: Callable[[], HealthAnswer],
-    storez: Callable[[], HealthAnswer],
+    healthz: Callable[[], HttpProbeResponse],
+    readyz: Callable[[], HttpProbeResponse],
+    storez: Callable[[], HttpProbeResponse],
     pod_template_digest: str = "",
 ) -> Any:
     """Return the ASGI application. `helm test` recognizes the pods of its own revision by `pod_template_digest`."""
@@ -45,7 +45,7 @@ def build_app(
         encode, content_type = choose_encoder(request.headers.get("accept", ""))
         return Response(encode(registry), media_type=content_type)
 
-    def respond(result: HealthAnswer) -> Response:
+    def respond(result: HttpProbeResponse) -> Response:
         return PlainTextResponse("\n".join(result.lines) + "\n", status_code=200 if result.ok else 503, headers=headers)
 
     async def check_stores(_: Request) -> Response:

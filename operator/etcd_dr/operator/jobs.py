@@ -11,7 +11,7 @@ from typing import Self
 _FIRST_PAUSE_SECONDS = 1.0
 
 
-class Loop:
+class BackgroundLoop:
     """Calls `work` repeatedly in a daemon thread until the loop is stopped.
 
     Between calls, the loop sleeps for the number of seconds that `work` returned, or for `interval` if it returned
@@ -29,20 +29,20 @@ class Loop:
         name: str,
         work: Callable[[], float | None],
         *,
-        every: float,
-        failed: Callable[[Exception], object],
-        longest: float = 30.0,
-        last: Callable[[], object] = lambda: None,
-        ends_within: float | None = None,
+        interval: float,
+        on_error: Callable[[Exception], object],
+        max_backoff: float = 30.0,
+        on_stop: Callable[[], object] = lambda: None,
+        stop_timeout: float | None = None,
     ) -> None:
         self._work = work
-        self._on_error = failed
-        self._last = last
-        self._every = every
-        self._longest = longest
-        self._ends_within = ends_within
+        self._on_error = on_error
+        self._on_stop = on_stop
+        self._interval = interval
+        self._max_backoff = max_backoff
+        self._stop_timeout = stop_timeout
         self._stopping = Event()
-        self.woken = Event()
+        self.wake_event = Event()
         self._thread = Thread(target=self._run, name=name, daemon=True)
 
     def __enter__(self) -> Self:
@@ -61,25 +61,25 @@ class Loop:
 
     def wake(self) -> None:
         """Run `work` now, or again as soon as the current call returns."""
-        self.woken.set()
+        self.wake_event.set()
 
     def pause(self, seconds: float) -> None:
         """Sleep for `seconds`, or until a stop is requested."""
         self._stopping.wait(seconds)
 
-    def ask_to_stop(self) -> None:
+    def request_stop(self) -> None:
         """Signal the loop to stop after the current call, without waiting for it."""
         self._stopping.set()
-        self.woken.set()
+        self.wake_event.set()
 
     def stop(self) -> bool:
         """Stop the loop, wait up to `stop_timeout` seconds, and return whether the thread has exited.
 
         It is safe to call this method twice or before `start`.
         """
-        self.ask_to_stop()
+        self.request_stop()
         if self._thread.is_alive():
-            self._thread.join(self._ends_within)
+            self._thread.join(self._stop_timeout)
         return not self._thread.is_alive()
 
     def _run(self) -> None:
@@ -90,22 +90,22 @@ class Loop:
                 delay = self._work()
             except Exception as error:  # noqa: BLE001 - the thread must survive any error
                 self._on_error(error)
-                if time.monotonic() - started_at > self._longest:
+                if time.monotonic() - started_at > self._max_backoff:
                     backoff = _FIRST_PAUSE_SECONDS
                 self.pause(backoff)
-                backoff = min(2 * backoff, self._longest)
+                backoff = min(2 * backoff, self._max_backoff)
             else:
                 backoff = _FIRST_PAUSE_SECONDS
-                self.woken.wait(self._every if delay is None else delay)
-                self.woken.clear()
+                self.wake_event.wait(self._interval if delay is None else delay)
+                self.wake_event.clear()
         try:
-            self._last()
+            self._on_stop()
         except Exception as error:  # noqa: BLE001 - `on_error` reports every error
             self._on_error(error)
 
 
 @contextmanager
-def held(lock: Lock, *, seconds: float = 0) -> Iterator[bool]:
+def try_lock(lock: Lock, *, seconds: float = 0) -> Iterator[bool]:
     """Try to acquire `lock` within `seconds`, yield whether it was acquired, and release it on exit."""
     acquired = lock.acquire(timeout=seconds)
     try:

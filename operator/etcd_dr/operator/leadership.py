@@ -22,17 +22,17 @@ from etcd_dr.adapters.context import CancellationSwitch, steady_seconds
 from etcd_dr.config.model import KubernetesSection
 from etcd_dr.domain.operator.leadership import (
     Candidacy,
+    LeaseDistribution,
     LeaseRecord,
     LeaseTimings,
-    Spread,
-    in_own_order,
-    leases_to_ask_for,
+    choose_leases_to_request,
     may_acquire,
-    should_give,
+    should_release_lease,
+    sort_for_replica,
 )
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import ApiUnreachable, KubernetesError, ResourceConflict
-from etcd_dr.operator.jobs import Loop
+from etcd_dr.operator.jobs import BackgroundLoop
 from etcd_dr.operator.logs import log_failure
 from etcd_dr.operator.standby import StatusExchange
 from etcd_dr.ports.context import Cancellation, Context
@@ -60,7 +60,7 @@ class LeaseHolder:
     """
 
     clusters: Iterable[str]
-    me: str
+    replica_name: str
     leases: Leases
     timings: LeaseTimings
     context: Context
@@ -69,19 +69,19 @@ class LeaseHolder:
     is_store_usable: Callable[[str], bool] = lambda _: True
 
     def __post_init__(self) -> None:
-        self._candidacies = {cluster: Candidacy(cluster, self.me, self.timings) for cluster in self.clusters}
-        self._unwritable: set[str] = set()
-        self._unreleased: set[str] = set()
-        self._refusal: KubernetesError | None = None
-        self._given_up: set[str] = set()
-        self._reluctant: set[str] = set()
+        self._candidacies = {cluster: Candidacy(cluster, self.replica_name, self.timings) for cluster in self.clusters}
+        self._failed_renewals: set[str] = set()
+        self._failed_releases: set[str] = set()
+        self._deferred_error: KubernetesError | None = None
+        self._stepping_down: set[str] = set()
+        self._low_priority: set[str] = set()
         self._lock = RLock()
         """Prevents work from starting in a term while its lease is being handed over."""
 
-    def begun(self, cluster: str, fencing: int) -> None:
+    def on_term_started(self, cluster: str, fencing: int) -> None:
         """Handle the start of a term. This hook runs in the election thread and must not block or raise."""
 
-    def ended(self, cluster: str, reason: str) -> None:
+    def on_term_finished(self, cluster: str, reason: str) -> None:
         """Handle the end of a term. This hook runs in the election thread and must not block or raise."""
 
     def is_busy(self, cluster: str) -> bool:  # noqa: ARG002 - used by subclasses
@@ -101,122 +101,130 @@ class LeaseHolder:
         """Return the last known holder of the lease, or an empty string if it is free."""
         return self._candidacies[cluster].holder(self.now())
 
-    def was_ours(self, cluster: str) -> bool:
+    def was_last_holder(self, cluster: str) -> bool:
         """Return whether this replica is the last known holder of the lease, even if the lease has expired."""
         record = self._candidacies[cluster].record
-        return record is not None and record.holder == self.me
+        return record is not None and record.holder == self.replica_name
 
     @property
-    def spread(self) -> Spread:
-        return Spread.seen(tuple(self._candidacies.values()), me=self.me, now=self.now())
+    def distribution(self) -> LeaseDistribution:
+        return LeaseDistribution.from_candidacies(
+            tuple(self._candidacies.values()), me=self.replica_name, now=self.now()
+        )
 
-    def give_way(self, cluster: str) -> None:
+    def step_down(self, cluster: str) -> None:
         """Release the lease at the next opportunity, and give other replicas priority to acquire it."""
         if self.leads(cluster):
-            self._given_up.add(cluster)
+            self._stepping_down.add(cluster)
 
-    def renew_and_share(self) -> None:
+    def renew_and_balance(self) -> None:
         """Run one election round.
 
         Raises KubernetesError if an API call failed. Expired terms are closed even in that case.
         """
-        self._refusal = None
+        self._deferred_error = None
         try:
-            self._renew(self._led())
-            self._see()
-            self._renew(self._candidacies[cluster] for cluster in sorted(self._unwritable))
-            self._end_lapsed()
-            self._release_rest()
-            self._give()
+            self._renew(self._owned_leases())
+            self._refresh_leases()
+            self._renew(self._candidacies[cluster] for cluster in sorted(self._failed_renewals))
+            self._close_expired_terms()
+            self._retry_releases()
+            self._hand_over_leases()
             self._acquire()
-            for candidacy in leases_to_ask_for(self._candidacies.values(), self.spread, now=self.now()):
+            for candidacy in choose_leases_to_request(self._candidacies.values(), self.distribution, now=self.now()):
                 if self.is_store_usable(candidacy.cluster):
-                    self._write(candidacy.hand_over_request())
+                    self._write(candidacy.handover_request())
         finally:
-            self._end_lapsed()
-        if self._refusal is not None:
-            raise self._refusal
+            self._close_expired_terms()
+        if self._deferred_error is not None:
+            raise self._deferred_error
 
     def release_all(self, reason: str) -> None:
         """Release all leases so that other replicas can take over immediately.
 
         Raises KubernetesError on failure, in which case the remaining leases are left to expire.
         """
-        leading = self._led()
+        leading = self._owned_leases()
         for candidacy in leading:
-            self._end(candidacy, reason)  # stop leading first, even if the API calls fail
+            self._close_term(candidacy, reason)  # stop leading first, even if the API calls fail
         for candidacy in leading:
             self._release(candidacy)
-        if self._unreleased:
-            self._see()
-            self._release_rest()
+        if self._failed_releases:
+            self._refresh_leases()
+            self._retry_releases()
 
-    def _led(self) -> list[Candidacy]:
+    def _owned_leases(self) -> list[Candidacy]:
         leading = [candidacy for candidacy in self._candidacies.values() if candidacy.renewed_at is not None]
         return sorted(leading, key=lambda candidacy: candidacy.renewed_at or 0.0)
 
     def _renew(self, candidacies: Iterable[Candidacy]) -> None:
         for candidacy in list(candidacies):
-            self._unwritable.discard(candidacy.cluster)
+            self._failed_renewals.discard(candidacy.cluster)
             if not candidacy.leads(self.now()):
                 continue
             if not self._write(candidacy.renewal(self.context.clock.now())):
-                self._unwritable.add(candidacy.cluster)
+                self._failed_renewals.add(candidacy.cluster)
 
-    def _see(self) -> None:
+    def _refresh_leases(self) -> None:
         records = {record.cluster: record for record in self.leases.list()}
         at = self.now()
         for cluster, before in self._candidacies.items():
             after = before.observe(records.get(cluster), at=at)
             self._candidacies[cluster] = after
-            if after.holder(at) not in ("", self.me):
-                self._reluctant.discard(cluster)
+            if after.holder(at) not in ("", self.replica_name):
+                self._low_priority.discard(cluster)
             if before.renewed_at is not None and after.renewed_at is None:
                 new_holder = after.record.holder if after.record is not None else ""
-                self.ended(cluster, f"{new_holder} acquired the lease" if new_holder else "the lease was lost")
+                self.on_term_finished(
+                    cluster, f"{new_holder} acquired the lease" if new_holder else "the lease was lost"
+                )
             if self.exchange is not None and after.renewed_at is None:
                 has_other_leader = after.holder(at) != ""
                 self.exchange.follow(cluster, after.record.status if after.record and has_other_leader else "")
 
-    def _end_lapsed(self) -> None:
+    def _close_expired_terms(self) -> None:
         now = self.now()
         for candidacy in list(self._candidacies.values()):
             if candidacy.has_lapsed(now):
-                self._end(candidacy, "the lease could not be renewed in time")
+                self._close_term(candidacy, "the lease could not be renewed in time")
 
-    def _end(self, candidacy: Candidacy, reason: str) -> None:
-        self._candidacies[candidacy.cluster] = candidacy.ended()
-        self._given_up.discard(candidacy.cluster)
-        self.ended(candidacy.cluster, reason)
+    def _close_term(self, candidacy: Candidacy, reason: str) -> None:
+        self._candidacies[candidacy.cluster] = candidacy.without_term()
+        self._stepping_down.discard(candidacy.cluster)
+        self.on_term_finished(candidacy.cluster, reason)
 
-    def _give(self) -> None:
-        for candidacy in self._led():
-            if reason := self._reason_to_give(candidacy):
+    def _hand_over_leases(self) -> None:
+        for candidacy in self._owned_leases():
+            if reason := self._release_reason(candidacy):
                 with self._lock:
                     is_busy = self.is_busy(candidacy.cluster)
                     if not is_busy:
-                        self._end(candidacy, reason)
+                        self._close_term(candidacy, reason)
                 if not is_busy:
                     self._release(candidacy)
 
     def _release(self, candidacy: Candidacy) -> None:
         if not self._write(candidacy.release(self.context.clock.now())):
-            self._unreleased.add(candidacy.cluster)
+            self._failed_releases.add(candidacy.cluster)
 
-    def _release_rest(self) -> None:
+    def _retry_releases(self) -> None:
         """Retry the releases that conflicted with a handover request, using the latest version of each lease."""
-        for cluster in sorted(self._unreleased):
+        for cluster in sorted(self._failed_releases):
             candidacy = self._candidacies[cluster]
-            if candidacy.renewed_at is None and candidacy.record is not None and candidacy.record.holder == self.me:
+            if (
+                candidacy.renewed_at is None
+                and candidacy.record is not None
+                and candidacy.record.holder == self.replica_name
+            ):
                 self._write(candidacy.release(self.context.clock.now()))
-        self._unreleased.clear()
+        self._failed_releases.clear()
 
-    def _reason_to_give(self, candidacy: Candidacy) -> str:
+    def _release_reason(self, candidacy: Candidacy) -> str:
         """Return the reason to release a lease, or an empty string to keep it."""
-        if candidacy.cluster in self._given_up:
-            self._reluctant.add(candidacy.cluster)
+        if candidacy.cluster in self._stepping_down:
+            self._low_priority.add(candidacy.cluster)
             return "releasing the lease after repeated failures so that another replica can take over"
-        if should_give(candidacy, self.spread, now=self.now()):
+        if should_release_lease(candidacy, self.distribution, now=self.now()):
             requester = candidacy.record.wanted_by if candidacy.record else ""
             return f"handing over leadership to {requester} to balance the load"
         return ""
@@ -224,23 +232,23 @@ class LeaseHolder:
     def _acquire(self) -> None:
         """Try to acquire free leases, but stop after one retry period so that renewals are not delayed."""
         deadline = self.now() + self.timings.retry_seconds
-        for candidacy in in_own_order(self._candidacies.values(), self.me):
-            has_low_priority = candidacy.cluster in self._reluctant or not self.is_store_usable(candidacy.cluster)
+        for candidacy in sort_for_replica(self._candidacies.values(), self.replica_name):
+            has_low_priority = candidacy.cluster in self._low_priority or not self.is_store_usable(candidacy.cluster)
             if self.now() < deadline and may_acquire(
-                candidacy, self.spread, now=self.now(), is_reluctant=has_low_priority
+                candidacy, self.distribution, now=self.now(), has_low_priority=has_low_priority
             ):
                 if not self._write(candidacy.acquisition(self.context.clock.now())):
                     continue  # another replica won, and the next round will show the new holder
-                self._reluctant.discard(candidacy.cluster)
+                self._low_priority.discard(candidacy.cluster)
                 if self.leads(candidacy.cluster):
-                    self.begun(candidacy.cluster, self.fencing(candidacy.cluster) or 0)
+                    self.on_term_started(candidacy.cluster, self.fencing(candidacy.cluster) or 0)
 
     def _write(self, record: LeaseRecord) -> bool:
         """Write a lease, and return False if the write conflicted or was rejected.
 
         The term is measured from the start of the call. Raises ApiUnreachable if the API does not respond.
         """
-        if self.exchange is not None and record.holder == self.me:
+        if self.exchange is not None and record.holder == self.replica_name:
             record = replace(record, status=self.exchange.publish(record.cluster))
         started_at = self.now()
         try:
@@ -250,12 +258,12 @@ class LeaseHolder:
         except ResourceConflict:
             return False
         except KubernetesError as error:
-            self._refusal = error
+            self._deferred_error = error
             return False
         before = self._candidacies[record.cluster]
         at = self.now()
-        if stored.holder in ("", self.me):
-            after = before.written(stored, begun_at=started_at, at=at)
+        if stored.holder in ("", self.replica_name):
+            after = before.after_write(stored, started_at=started_at, at=at)
         else:  # the write was only a handover request
             after = before.observe(stored, at=at)
         self._candidacies[record.cluster] = after
@@ -298,22 +306,22 @@ class LeaseLeadership(LeaseHolder):
     mode starts. Call `start` and `stop` from the same thread.
     """
 
-    look: Callable[[str], object]
+    check_schedule: Callable[[str], object]
 
     def __post_init__(self) -> None:
         super().__post_init__()
-        self._open: list[_OpenTerm] = []
+        self._open_terms: list[_OpenTerm] = []
         self.mode = LeadershipMode.LEASES
-        self._answered_at = self.now()
-        self._survival_begun_at = 0.0
-        self.silence = ""
-        self._silence_code = ""
-        self._loop = Loop(
+        self._last_success_at = self.now()
+        self._survival_started_at = 0.0
+        self.unavailable_reason = ""
+        self._last_error_code = ""
+        self._loop = BackgroundLoop(
             "leases",
-            self.round,
-            every=self.timings.retry_seconds,
-            failed=partial(log_failure, self.context.events, "leases.failed"),
-            ends_within=2 * self.timings.request_seconds + self.timings.retry_seconds,
+            self.run_round,
+            interval=self.timings.retry_seconds,
+            on_error=partial(log_failure, self.context.events, "leases.failed"),
+            stop_timeout=2 * self.timings.request_seconds + self.timings.retry_seconds,
         )
         self.start = self._loop.start
 
@@ -328,7 +336,7 @@ class LeaseLeadership(LeaseHolder):
         with self._lock:
             term = self._open_term(cluster, is_urgent=is_urgent)
             if term is not None:
-                self._open.append(term)
+                self._open_terms.append(term)
         if term is None:
             yield None
             return
@@ -338,7 +346,7 @@ class LeaseLeadership(LeaseHolder):
                 yield term
         finally:
             with self._lock:
-                self._open.remove(term)
+                self._open_terms.remove(term)
 
     def stop(self, *, is_clean: bool) -> None:
         """Stop the election thread, and release the leases if all work has finished (`is_clean`)."""
@@ -347,70 +355,72 @@ class LeaseLeadership(LeaseHolder):
             with suppress(KubernetesError):  # unreleased leases will expire
                 self.release_all("the operator is shutting down")
 
-    def round(self) -> float:
+    def run_round(self) -> float:
         """Run one election round and return the number of seconds until the next round."""
         started_at = self.now()
         try:
-            self.renew_and_share()
+            self.renew_and_balance()
         except Exception as error:  # noqa: BLE001 - any unexpected error counts as an API outage
             wrapped = KubernetesError(f"unexpected {type(error).__name__}: {error}")
-            self._not_answered(error if isinstance(error, KubernetesError) else wrapped)
+            self._record_failure(error if isinstance(error, KubernetesError) else wrapped)
         else:
-            self._answered()
-        self._tell_overtaken()
+            self._record_success()
+        self._cancel_superseded_terms()
         return max(0.1, started_at + self.timings.retry_seconds - self.now())
 
     def _open_term(self, cluster: str, *, is_urgent: bool) -> _OpenTerm | None:
         process = self.context.cancellation
-        term = _OpenTerm(cluster, _TermSwitch(process), _TermSwitch(process), LeadershipMode.LEASES, holder=self.me)
+        term = _OpenTerm(
+            cluster, _TermSwitch(process), _TermSwitch(process), LeadershipMode.LEASES, holder=self.replica_name
+        )
         if self.leads(cluster):
             return replace(term, fencing=self.fencing(cluster))
         if is_urgent and self.mode is LeadershipMode.SURVIVAL:  # the election thread may have just set this mode
-            survived = self.now() - self._survival_begun_at
-            led_last = self.was_ours(cluster)
-            return replace(term, mode=LeadershipMode.SURVIVAL, led_last=led_last, survived_seconds=survived)
+            survived = self.now() - self._survival_started_at
+            led_last = self.was_last_holder(cluster)
+            return replace(term, mode=LeadershipMode.SURVIVAL, was_last_leader=led_last, survived_seconds=survived)
         return None
 
-    def begun(self, cluster: str, fencing: int) -> None:
-        self.context.events.emit("leadership.begun", cluster=cluster, fencing=fencing, holder=self.me)
-        self.look(cluster)
+    def on_term_started(self, cluster: str, fencing: int) -> None:
+        self.context.events.emit("leadership.begun", cluster=cluster, fencing=fencing, holder=self.replica_name)
+        self.check_schedule(cluster)
 
-    def ended(self, cluster: str, reason: str) -> None:
-        self.context.events.emit("leadership.ended", cluster=cluster, reason=reason, holder=self.me)
+    def on_term_finished(self, cluster: str, reason: str) -> None:
+        self.context.events.emit("leadership.ended", cluster=cluster, reason=reason, holder=self.replica_name)
         with self._lock:
             switches = [
-                term.cancellation for term in self._open if term.cluster == cluster and term.fencing is not None
+                term.cancellation for term in self._open_terms if term.cluster == cluster and term.fencing is not None
             ]
         for switch in switches:
             switch.cancel(reason)
 
     def is_busy(self, cluster: str) -> bool:
-        return any(term.cluster == cluster for term in self._open)
+        return any(term.cluster == cluster for term in self._open_terms)
 
-    def _tell_overtaken(self) -> None:
+    def _cancel_superseded_terms(self) -> None:
         """Cancel work from superseded terms, because the new leader may be doing the same work."""
         with self._lock:
-            terms = [term for term in self._open if term.fencing is not None]
+            terms = [term for term in self._open_terms if term.fencing is not None]
         for term in terms:
             status = self.status(term.cluster)
-            if status.holder not in ("", self.me) and status.fencing != term.fencing:
+            if status.holder not in ("", self.replica_name) and status.fencing != term.fencing:
                 term.stop(f"{status.holder} is now the leader")
 
-    def _answered(self) -> None:
-        self._answered_at = self.now()
-        self.silence = self._silence_code = ""
+    def _record_success(self) -> None:
+        self._last_success_at = self.now()
+        self.unavailable_reason = self._last_error_code = ""
         if self.mode is LeadershipMode.SURVIVAL:
             self.mode = LeadershipMode.LEASES
             self.context.events.emit("survival.ended")
 
-    def _not_answered(self, error: KubernetesError) -> None:
-        if error.code != self._silence_code:  # log only once per outage
+    def _record_failure(self, error: KubernetesError) -> None:
+        if error.code != self._last_error_code:  # log only once per outage
             self.context.events.emit("leases.unanswered", level="warning", error_code=error.code, error=str(error))
-        self.silence = str(error)
-        self._silence_code = error.code
-        outage_seconds = self.now() - self._answered_at
+        self.unavailable_reason = str(error)
+        self._last_error_code = error.code
+        outage_seconds = self.now() - self._last_success_at
         if self.mode is LeadershipMode.LEASES and outage_seconds >= self.timings.lease_seconds:
-            self._survival_begun_at = self.now()
+            self._survival_started_at = self.now()
             self.mode = LeadershipMode.SURVIVAL
             self.context.events.emit(
                 "survival.begun",
@@ -421,15 +431,15 @@ class LeaseLeadership(LeaseHolder):
                 "is not responding. See `etcd-dr docs replicas`.",
             )
             for cluster in self.clusters:
-                self.look(cluster)
+                self.check_schedule(cluster)
 
 
 class SoleLeadership:
     """Implements `Leadership` for a single replica, which always leads every cluster."""
 
     mode = LeadershipMode.SOLE
-    silence = ""
-    me = ""
+    unavailable_reason = ""
+    replica_name = ""
 
     def __init__(self, clusters: Iterable[str], cancellation: Cancellation) -> None:
         self._clusters = tuple(clusters)
@@ -447,7 +457,7 @@ class SoleLeadership:
     ) -> Iterator[Term | None]:
         yield Term(cluster=cluster, cancellation=self._cancellation, overtaken=self._cancellation)
 
-    def give_way(self, cluster: str) -> None:
+    def step_down(self, cluster: str) -> None:
         """Do nothing, because there is no other replica to take over."""
 
     def start(self) -> None:
@@ -462,7 +472,7 @@ def make_leadership(
     clusters: Iterable[str],
     context: Context,
     *,
-    look: Callable[[str], object],
+    check_schedule: Callable[[str], object],
     exchange: StatusExchange | None = None,
     is_store_usable: Callable[[str], bool] = lambda _: True,
 ) -> SoleLeadership | LeaseLeadership:
@@ -476,7 +486,7 @@ def make_leadership(
     leases = section.leases
     return LeaseLeadership(
         clusters=names,
-        me=replica_name(context),
+        replica_name=replica_name(context),
         leases=open_leases(section, names),
         timings=LeaseTimings(
             lease_seconds=leases.duration.total_seconds(),
@@ -486,7 +496,7 @@ def make_leadership(
         ),
         context=context,
         now=steady_seconds,
-        look=look,
+        check_schedule=check_schedule,
         exchange=exchange,
         is_store_usable=is_store_usable,
     )
@@ -505,10 +515,10 @@ def leadership_lines(leadership: Leadership) -> tuple[str, ...]:
     lines = [f"{status.cluster}: this replica is the leader (term {status.fencing})" for status in leading]
     if leadership.mode is LeadershipMode.SURVIVAL:
         return (
-            f"survival mode: leases are unavailable ({leadership.silence}); using the store to coordinate replicas",
+            f"survival mode: leases are unavailable ({leadership.unavailable_reason}); using the store to coordinate replicas",
             *lines,
         )
     return (
-        f"lease mode: leader for {len(leading)} of {count(len(leadership.statuses()), 'cluster')}",
+        f"lease mode: leader for {len(leading)} of {format_count(len(leadership.statuses()), 'cluster')}",
         *lines,
     )

@@ -10,12 +10,12 @@ from contextlib import contextmanager
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.ports.context import EventSink, Level
 
-_SKIPPED = 'Execution of job "%s" skipped'
+_SKIPPED_JOB_MESSAGE = 'Execution of job "%s" skipped'
 
 
 def log_failure(events: EventSink, event: str, error: Exception, *, level: Level = "error", **labels: str) -> None:
     """Log an error with its hint and context. `labels` are additional log fields, such as the cluster name."""
-    wrapped = as_ours(error)
+    wrapped = wrap_error(error)
     evidence = {f"context_{key}": value for key, value in wrapped.context.items()}
     events.emit(event, level=level, **labels, **error_fields(wrapped), **evidence)
 
@@ -25,7 +25,7 @@ def error_fields(error: EtcdDrError) -> dict[str, str]:
     return {"error_code": error.code, "error": str(error), "next_step": error.next_step}
 
 
-def as_ours(error: Exception) -> EtcdDrError:
+def wrap_error(error: Exception) -> EtcdDrError:
     """Return an EtcdDrError unchanged, or wrap any other exception in one that includes the traceback."""
     if isinstance(error, EtcdDrError):
         return error
@@ -71,16 +71,20 @@ class _LibraryHandler(logging.Handler):
         self._late_jobs: set[str] = set()
 
     def emit(self, record: logging.LogRecord) -> None:
-        if self._is_known(record):
+        if self._is_repeated(record):
             return
         level: Level = "error" if record.levelno >= logging.ERROR else "warning"
         self._events.emit(
-            "library.log", level=level, logger=record.name, message=_message_of(record), **_failure_of(record)
+            "library.log", level=level, logger=record.name, message=_format_message(record), **_exception_fields(record)
         )
 
-    def _is_known(self, record: logging.LogRecord) -> bool:
+    def _is_repeated(self, record: logging.LogRecord) -> bool:
         """Return whether the record repeats a warning about a skipped job (see apscheduler/schedulers/base.py)."""
-        if not str(record.msg).startswith(_SKIPPED) or not isinstance(record.args, tuple) or not record.args:
+        if (
+            not str(record.msg).startswith(_SKIPPED_JOB_MESSAGE)
+            or not isinstance(record.args, tuple)
+            or not record.args
+        ):
             return False
         job = str(getattr(record.args[0], "name", record.args[0]))
         was_reported = job in self._late_jobs
@@ -88,14 +92,14 @@ class _LibraryHandler(logging.Handler):
         return was_reported
 
 
-def _message_of(record: logging.LogRecord) -> str:
+def _format_message(record: logging.LogRecord) -> str:
     try:
         return record.getMessage()
     except (TypeError, ValueError):  # the arguments do not match the format string
         return str(record.msg)
 
 
-def _failure_of(record: logging.LogRecord) -> dict[str, str]:
+def _exception_fields(record: logging.LogRecord) -> dict[str, str]:
     error = record.exc_info[1] if record.exc_info else None
     if error is None:
         return {}

@@ -18,16 +18,16 @@ from functools import partial
 from etcd_dr.config.model import Config
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.operator.notifications import (
-    Item,
-    Ledger,
     Notification,
-    Preferences,
-    conditions_of,
-    decide,
+    NotificationItem,
+    NotificationLedger,
+    ReceiverPreferences,
+    collect_conditions,
+    decide_notifications,
     runbook_page,
 )
 from etcd_dr.errors import Cancelled, EtcdDrError
-from etcd_dr.operator.jobs import Loop
+from etcd_dr.operator.jobs import BackgroundLoop
 from etcd_dr.operator.logs import error_fields, log_failure
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.status import ClusterState, StatusBoard
@@ -35,19 +35,19 @@ from etcd_dr.ports.context import Context, EventSink
 from etcd_dr.ports.operator import Leadership, LeadershipMode, Notifier
 from etcd_dr.wiring import open_notifier
 
-_QUEUED_AT_MOST = 100
-_LONGEST_WAIT_SECONDS = 60.0
-_SHORTEST_WAIT_SECONDS = 0.05
+_MAX_QUEUE_LENGTH = 100
+_MAX_WAIT_SECONDS = 60.0
+_MIN_WAIT_SECONDS = 0.05
 _STOP_SECONDS = 2.0
 
 
 @dataclass(frozen=True, slots=True)
-class Receiver:
+class NotificationReceiver:
     """A notification destination and its preferences. Messages have no links if `runbook_url` is empty."""
 
     notifier: Notifier
-    preferences: Preferences
-    runbooks: str = ""
+    preferences: ReceiverPreferences
+    runbook_url: str = ""
 
 
 class NotificationSender:
@@ -58,7 +58,7 @@ class NotificationSender:
 
     def __init__(
         self,
-        receivers: Sequence[Receiver],
+        receivers: Sequence[NotificationReceiver],
         *,
         board: StatusBoard,
         metrics: OperatorMetrics,
@@ -69,13 +69,15 @@ class NotificationSender:
         self._clock = context.clock
         self._events = context.events
         self._may_notify_of = may_notify_of
-        self._ledgers: dict[tuple[str, str], Ledger] = {}
-        self._judged: dict[str, tuple[ClusterState, tuple[Finding, ...]]] = {}
+        self._ledgers: dict[tuple[str, str], NotificationLedger] = {}
+        self._condition_cache: dict[str, tuple[ClusterState, tuple[Finding, ...]]] = {}
         self._is_failing = False
-        self._loop = Loop("notifications", self._look, every=_LONGEST_WAIT_SECONDS, failed=self._failed)
+        self._loop = BackgroundLoop(
+            "notifications", self._run_once, interval=_MAX_WAIT_SECONDS, on_error=self._handle_error
+        )
         self._outboxes = {
             receiver: Outbox(
-                receiver.notifier, metrics=metrics, events=context.events, ends_within=_STOP_SECONDS / len(receivers)
+                receiver.notifier, metrics=metrics, events=context.events, stop_timeout=_STOP_SECONDS / len(receivers)
             )
             for receiver in receivers
         }
@@ -93,18 +95,18 @@ class NotificationSender:
 
         It is safe to call this method twice or before `start`.
         """
-        self._loop.ask_to_stop()
+        self._loop.request_stop()
         for outbox in self._outboxes.values():
-            outbox.ask_to_stop()
+            outbox.request_stop()
         for outbox in self._outboxes.values():
             outbox.stop()
 
     def on_change(self, before: ClusterState, after: ClusterState) -> None:
         """Schedule an evaluation if the update can affect a condition. Updates in quick succession are coalesced."""
-        if _differ(before, after):
+        if _condition_inputs_changed(before, after):
             self._loop.wake()
 
-    def look(self) -> datetime | None:
+    def evaluate(self) -> datetime | None:
         """Queue the notifications that are due, and return the time of the next evaluation or None if none is
         needed.
         """
@@ -119,64 +121,66 @@ class NotificationSender:
                     self._ledgers.pop(key, None)
                     continue
                 wanted = [condition for condition in conditions if receiver.preferences.wants(state.cluster, condition)]
-                decision = decide(self._ledgers.get(key, {}), wanted, now=now, preferences=receiver.preferences)
+                decision = decide_notifications(
+                    self._ledgers.get(key, {}), wanted, now=now, preferences=receiver.preferences
+                )
                 self._ledgers[key] = decision.ledger
-                if decision.news:
+                if decision.updates:
                     items = [
-                        Item(change, entry.condition, entry.since, _link(receiver, entry.condition))
-                        for change, entry in decision.news
+                        NotificationItem(change, entry.condition, entry.since, _runbook_link(receiver, entry.condition))
+                        for change, entry in decision.updates
                     ]
                     outbox.put(Notification(state.cluster, now, tuple(items)))
-                check_times.append(decision.look_again_at)
+                check_times.append(decision.next_check_at)
         return min((at for at in check_times if at is not None), default=None)
 
     def _conditions_of(self, state: ClusterState) -> tuple[Finding, ...]:
         """Return a cluster's conditions. The result is cached because scanning a large catalog is slow."""
-        if state.cluster in self._judged:
-            cached_state, conditions = self._judged[state.cluster]
-            if not _differ(cached_state, state):
+        if state.cluster in self._condition_cache:
+            cached_state, conditions = self._condition_cache[state.cluster]
+            if not _condition_inputs_changed(cached_state, state):
                 return conditions
 
-        conditions = conditions_of(
+        conditions = collect_conditions(
             state.report,
-            state.catalogue,
+            state.catalog,
             failures=state.failures,
             last_failure=state.last_failure,
             recovery=state.recovery.value,
             is_catching_up=state.is_catching_up,
         )
-        self._judged[state.cluster] = (state, conditions)
+        self._condition_cache[state.cluster] = (state, conditions)
         return conditions
 
-    def _look(self) -> float | None:
-        next_check_at = self.look()
+    def _run_once(self) -> float | None:
+        next_check_at = self.evaluate()
         self._is_failing = False
         if next_check_at is None:
             return None
         seconds = (next_check_at - self._clock.now()).total_seconds()
-        return max(_SHORTEST_WAIT_SECONDS, min(_LONGEST_WAIT_SECONDS, seconds))
+        return max(_MIN_WAIT_SECONDS, min(_MAX_WAIT_SECONDS, seconds))
 
-    def _failed(self, error: Exception) -> None:
+    def _handle_error(self, error: Exception) -> None:
         if not self._is_failing:  # log only the first of consecutive failures
             log_failure(self._events, "notifications.failed", error)
         self._is_failing = True
 
 
-class Outbox(Loop):
+class Outbox(BackgroundLoop):
     """A queue and thread that deliver messages to one receiver in order."""
 
-    def __init__(self, notifier: Notifier, *, metrics: OperatorMetrics, events: EventSink, ends_within: float) -> None:
+    def __init__(self, notifier: Notifier, *, metrics: OperatorMetrics, events: EventSink, stop_timeout: float) -> None:
         self._notifier = notifier
         self._events = events
         self._metrics = metrics
-        metrics.begin(receiver=notifier.name)
-        self._waiting: deque[Notification] = deque()
+        metrics.initialize(receiver=notifier.name)
+        self._queue: deque[Notification] = deque()
         super().__init__(
             f"notify-{notifier.name}",
             self._send_all,
-            every=_LONGEST_WAIT_SECONDS,
-            failed=partial(log_failure, events, "notifications.failed", receiver=notifier.name),
-            ends_within=ends_within,
+            interval=_MAX_WAIT_SECONDS,
+            on_error=partial(log_failure, events, "notifications.failed", receiver=notifier.name),
+            stop_timeout=stop_timeout,
         )
 
     def start(self) -> None:
@@ -190,8 +194,8 @@ class Outbox(Loop):
 
     def put(self, notification: Notification) -> None:
         """Queue a message, or drop it if the queue is full."""
-        if len(self._waiting) < _QUEUED_AT_MOST:
-            self._waiting.append(notification)
+        if len(self._queue) < _MAX_QUEUE_LENGTH:
+            self._queue.append(notification)
             self.wake()
             return
         self._count("dropped")
@@ -223,8 +227,8 @@ class Outbox(Loop):
         self._metrics.add("notifications", receiver=self._notifier.name, result=result)
 
     def _send_all(self) -> None:
-        while self._waiting and not self.is_stopping:
-            self.send(self._waiting.popleft())
+        while self._queue and not self.is_stopping:
+            self.send(self._queue.popleft())
 
 
 def may_notify(leadership: Leadership, cluster: str) -> bool:
@@ -247,9 +251,9 @@ def make_notification_sender(
 ) -> NotificationSender:
     """Create a sender for the configured receivers without starting it."""
     receivers = [
-        Receiver(
+        NotificationReceiver(
             open_notifier(section, context.cancellation),
-            Preferences(
+            ReceiverPreferences(
                 min_severity=Severity(section.min_severity),
                 clusters=frozenset(section.clusters),
                 send_resolved=section.send_resolved,
@@ -263,15 +267,15 @@ def make_notification_sender(
     return NotificationSender(receivers, board=board, metrics=metrics, context=context, may_notify_of=may_notify_of)
 
 
-def _differ(before: ClusterState, after: ClusterState) -> bool:
+def _condition_inputs_changed(before: ClusterState, after: ClusterState) -> bool:
     return (
         before.report is not after.report
-        or before.catalogue is not after.catalogue
+        or before.catalog is not after.catalog
         or before.failures != after.failures
         or before.last_failure is not after.last_failure
         or before.recovery is not after.recovery
     )
 
 
-def _link(receiver: Receiver, condition: Finding) -> str:
-    return f"{receiver.runbooks.rstrip('/')}/{runbook_page(condition.code)}" if receiver.runbooks else ""
+def _runbook_link(receiver: NotificationReceiver, condition: Finding) -> str:
+    return f"{receiver.runbook_url.rstrip('/')}/{runbook_page(condition.code)}" if receiver.runbook_url else ""

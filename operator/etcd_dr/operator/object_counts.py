@@ -8,7 +8,13 @@ from pathlib import Path
 from typing import TypeVar
 
 from etcd_dr.boltdb import open_versions
-from etcd_dr.domain.objects.inventory import Counts, SnapshotObjects, count_objects, hit_hardest, lost_by_namespace
+from etcd_dr.domain.objects.inventory import (
+    ObjectCounts,
+    SnapshotObjects,
+    count_deletions_by_namespace,
+    count_objects,
+    rank_affected_namespaces,
+)
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.usage import UsageTable
 from etcd_dr.errors import Cancelled
@@ -16,12 +22,12 @@ from etcd_dr.operator.logs import log_failure
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.ports.context import Context
 
-_MOST_CHANGES = 50_000  # about 2 s of work; a rarely compacted database has more changes
-_RECORDS_AT_ONCE = 5000
-Record = TypeVar("Record")
+_MAX_CHANGES = 50_000  # about 2 s of work; a rarely compacted database has more changes
+_RECORDS_PER_BATCH = 5000
+_RecordT = TypeVar("_RecordT")
 
 
-class ObjectCount:
+class SnapshotObjectCounter:
     """Counts the Kubernetes objects in a snapshot's unencrypted file while the snapshot is uploaded.
 
     Counting takes about 1 s of CPU time per 300 MB. A failure is logged and does not affect the snapshot.
@@ -34,21 +40,21 @@ class ObjectCount:
     def __init__(self, scope: ClusterScope, context: Context) -> None:
         self._scope = scope
         self._context = context
-        self._counts: Counts | None = None
-        self._hit_hardest: tuple[str, ...] = ()
+        self._counts: ObjectCounts | None = None
+        self._most_affected: tuple[str, ...] = ()
 
-    def look_into(self, plain: Path) -> None:
+    def count(self, path: Path) -> None:
         """Count the objects in the file, replacing the counts of any earlier attempt. Only Cancelled is raised."""
         self._counts = None
-        self._hit_hardest = ()
+        self._most_affected = ()
         earlier = self._scope.state.objects
         try:
-            with open_versions(plain) as versions:
+            with open_versions(path) as versions:
                 counts = count_objects(self._until_cancelled(versions.live()))
                 if earlier is None or earlier.counts is None:
-                    changes = islice(self._until_cancelled(versions.changes()), _MOST_CHANGES)
-                    self._hit_hardest = hit_hardest(
-                        lost_by_namespace(changes, prefixes={group.prefix for group in counts})
+                    changes = islice(self._until_cancelled(versions.changes()), _MAX_CHANGES)
+                    self._most_affected = rank_affected_namespaces(
+                        count_deletions_by_namespace(changes, prefixes={group.prefix for group in counts})
                     )
             self._counts = counts
         except Cancelled:
@@ -59,11 +65,11 @@ class ObjectCount:
     def publish(self, snapshot: Snapshot, usage: UsageTable | None) -> None:
         """Publish the counts on the status board after the snapshot is committed."""
         counted = SnapshotObjects(
-            str(snapshot.id), snapshot.taken_at, self._counts, hit_hardest=self._hit_hardest, usage=usage
+            str(snapshot.id), snapshot.taken_at, self._counts, most_affected_namespaces=self._most_affected, usage=usage
         )
         self._scope.update(objects=counted.compared_with(self._scope.state.objects))
 
-    def _until_cancelled(self, records: Iterator[Record]) -> Iterator[Record]:
-        while batch := list(islice(records, _RECORDS_AT_ONCE)):
+    def _until_cancelled(self, records: Iterator[_RecordT]) -> Iterator[_RecordT]:
+        while batch := list(islice(records, _RECORDS_PER_BATCH)):
             self._context.raise_if_cancelled()
             yield from batch

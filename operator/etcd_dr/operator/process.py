@@ -29,66 +29,66 @@ from apscheduler.executors.pool import ThreadPoolExecutor
 from apscheduler.triggers.date import DateTrigger
 
 from etcd_dr import __version__
-from etcd_dr.adapters.context import SystemClock, steady_allocator
+from etcd_dr.adapters.context import SystemClock, configure_allocator
 from etcd_dr.config.cluster import ClusterSection
 from etcd_dr.config.layers import resolve_all
 from etcd_dr.config.model import Config, PageSection
 from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.errors import ConfigError, Failure
-from etcd_dr.operator.controller import ClusterController, first_state, make_controllers
-from etcd_dr.operator.http_server import HealthAnswer, HttpServer, build_app
+from etcd_dr.operator.controller import ClusterController, initial_cluster_state, make_controllers
+from etcd_dr.operator.http_server import HttpProbeResponse, HttpServer, build_app
 from etcd_dr.operator.leadership import leadership_lines, make_leadership
 from etcd_dr.operator.logs import library_logs_as_events
 from etcd_dr.operator.metrics import OperatorMetrics
 from etcd_dr.operator.notifications import make_notification_sender, may_notify
-from etcd_dr.operator.requests import RequestController, make_request_parts
-from etcd_dr.operator.scheduler import CronSlotTrigger, JobScheduler, SteadyTrigger
+from etcd_dr.operator.requests import RequestController, make_request_dependencies
+from etcd_dr.operator.scheduler import CronSlotTrigger, JobScheduler, StaggeredTrigger
 from etcd_dr.operator.standby import StatusExchange
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.operator.store_check import CHECK_INTERVAL, describe_problem, find_snapshot_problem
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Leadership
 from etcd_dr.wiring import make_signatures
-from etcd_dr.wiring.members import tripwire_terms
+from etcd_dr.wiring.members import mass_deletion_thresholds
 from etcd_dr.wiring.toolset import make_encoder
-from etcd_dr.workflows.readiness.terms import drill_schedule
+from etcd_dr.workflows.readiness.settings import drill_schedule
 
 if TYPE_CHECKING:
     from etcd_dr.operator.recoveries import RecoveryController
 
 _VERIFY_JITTER = timedelta(minutes=30)
-_SWEEP_EVERY = timedelta(hours=6)
-_NODES_EVERY = timedelta(minutes=5)  # most runs find that no inspection is due
-_UPKEEP_EVERY = timedelta(minutes=1)  # also spaces out the defragmentation of members
-_MOST_ROUND_WORKERS = 16
-_MOST_WORKERS = {"catalogues": 4, "tripwires": 4, "nodes": 2, "reading": 1, "upkeep": 1}
+_SWEEP_INTERVAL = timedelta(hours=6)
+_NODE_CHECK_INTERVAL = timedelta(minutes=5)  # most runs find that no inspection is due
+_DEFRAGMENTATION_INTERVAL = timedelta(minutes=1)  # also spaces out the defragmentation of members
+_MAX_HEALTH_WORKERS = 16
+_MAX_WORKERS = {"catalogues": 4, "tripwires": 4, "nodes": 2, "reading": 1, "upkeep": 1}
 _STUCK_AFTER_SECONDS = 300.0
 _STORE_CHECK_WORKERS = 8
 _STORE_CHECK_WAIT_SECONDS = 20.0
 _CHECK_UNFINISHED = Failure("store.unreachable", "the store has not responded yet")
 # A running job may schedule its own next run, which a limit of 1 would drop. Redundant instances return immediately.
-_LOOKS_AT_ONCE = 10
+_MAX_JOB_INSTANCES = 10
 
-OpenPage = Callable[[PageSection, StatusBoard, Leadership, Context], "HttpServer"]
+PageServerFactory = Callable[[PageSection, StatusBoard, Leadership, Context], "HttpServer"]
 """A factory for the HTTP server of the status page."""
 
 
 def run_operator(
-    config: Config, context: Context, *, open_page: OpenPage, introduce: Callable[[OperatorProcess], None]
+    config: Config, context: Context, *, open_page: PageServerFactory, on_listening: Callable[[OperatorProcess], None]
 ) -> bool:
     """Run the operator until it is canceled, and return whether all work stopped within the grace period.
 
     `on_listening` is called after all ports are bound and before any job starts. Raises ConfigError for permanent
     problems, such as an empty cluster list, invalid recipients or an address that is in use.
     """
-    steady_allocator()  # must run before any thread creates its malloc arena
+    configure_allocator()  # must run before any thread creates its malloc arena
     stopped = Event()
     with (
         library_logs_as_events(context.events),
         context.cancellation.on_cancel(stopped.set),
         OperatorProcess(config, context, open_page=open_page) as process,
     ):
-        introduce(process)
+        on_listening(process)
         process.start()
         stopped.wait()
         return process.stop()
@@ -100,7 +100,7 @@ class OperatorProcess:
     Use it as a context manager so that the stores are closed. Call `start` and `stop` from the same thread.
     """
 
-    def __init__(self, config: Config, context: Context, *, open_page: OpenPage) -> None:
+    def __init__(self, config: Config, context: Context, *, open_page: PageServerFactory) -> None:
         if not config.clusters:
             raise ConfigError(
                 "the configuration does not define any clusters",
@@ -115,20 +115,20 @@ class OperatorProcess:
         for target in self._targets.values():
             # Report an invalid key or a missing program at startup instead of at the first snapshot.
             if target.watch is None:
-                make_encoder(target.need_recipients(), target.compression, tools=target.tools)
-            if target.etcd is not None and target.etcd.trusts_anyone:
+                make_encoder(target.require_recipients(), target.compression, tools=target.tools)
+            if target.etcd is not None and target.etcd.skips_tls_verification:
                 context.events.emit("members.unchecked", level="warning", cluster=target.name)
-        if own_key := make_signatures(config.trust, context.events).own_key:
+        if own_key := make_signatures(config.trust, context.events).public_key:
             context.events.emit("signing_key.in_use", key=own_key)  # users copy this key to trust.signers
         self.board = StatusBoard(
-            first_state(target, now=context.clock.now(), reading_interval=config.operator.catalogue_interval)
+            initial_cluster_state(target, now=context.clock.now(), reading_interval=config.operator.catalogue_interval)
             for target in self._targets.values()
         )
         self.leadership = make_leadership(
             config.kubernetes,
             self._targets,
             context,
-            look=self._look_now,
+            check_schedule=self._check_schedules_now,
             exchange=StatusExchange(self.board, clock=context.clock, refresh=self._refresh_now),
             is_store_usable=lambda cluster: self.controllers[cluster].store_check.is_usable,
         )
@@ -162,7 +162,7 @@ class OperatorProcess:
         self._recordings = [
             controller.recording for controller in self.controllers.values() if controller.recording is not None
         ]
-        parts = make_request_parts(
+        parts = make_request_dependencies(
             config,
             context,
             controllers=self.controllers,
@@ -218,9 +218,9 @@ class OperatorProcess:
         cancellation = self._context.cancellation
         self._context.events.emit("operator.stopping", reason=cancellation.reason, grace_seconds=grace)
         for recording in self._recordings:
-            recording.ask_to_stop()
+            recording.request_stop()
         finished = Event()
-        waiter = Thread(target=self._end_work, args=(finished,), name="stop", daemon=True)
+        waiter = Thread(target=self._stop_work, args=(finished,), name="stop", daemon=True)
         waiter.start()
         waiter.join(timeout=grace)
         self._notifications.stop()
@@ -230,20 +230,20 @@ class OperatorProcess:
         self._context.events.emit("operator.stopped", level="info" if is_clean else "error", is_clean=is_clean)
         return is_clean
 
-    def healthz(self) -> HealthAnswer:
+    def healthz(self) -> HttpProbeResponse:
         """Report whether the scheduler is running and no health check is stuck."""
         now = self._context.clock.monotonic()
         stuck = [
             state.cluster
             for state in self.board.all()
-            if state.round_begun_at is not None and now - state.round_begun_at > _STUCK_AFTER_SECONDS
+            if state.health_check_started_at is not None and now - state.health_check_started_at > _STUCK_AFTER_SECONDS
         ]
         is_running = self._scheduler.is_alive
         lines = [f"scheduler: {'running' if is_running else 'stopped'}"]
         lines += [f"{cluster}: the health check is stuck" for cluster in stuck]
-        return HealthAnswer(is_running and not stuck, tuple(lines))
+        return HttpProbeResponse(is_running and not stuck, tuple(lines))
 
-    def readyz(self) -> HealthAnswer:
+    def readyz(self) -> HttpProbeResponse:
         """Report whether every cluster was checked once, at least one could be queried, and every store is usable.
 
         A pod without its certificates or with a misconfigured store never becomes ready, so it replaces no working
@@ -252,15 +252,17 @@ class OperatorProcess:
         states = self.board.all()
         checks = {cluster: controller.store_check for cluster, controller in self.controllers.items()}
         unusable = {cluster: check for cluster, check in checks.items() if not check.is_usable}
-        all_checked = all(state.was_looked_at for state in states)
+        all_checked = all(state.was_checked for state in states)
         if all_checked and not all(map(_has_local_fault, states)) and not unusable:
             self._was_ready = True
         lines = [f"{state.cluster}: {_describe_check(state)}" for state in states]
         for cluster, check in unusable.items():
             lines += describe_problem(cluster, check.failure or _CHECK_UNFINISHED)
-        return HealthAnswer(self._scheduler.is_alive and self._was_ready, (*lines, *leadership_lines(self.leadership)))
+        return HttpProbeResponse(
+            self._scheduler.is_alive and self._was_ready, (*lines, *leadership_lines(self.leadership))
+        )
 
-    def storez(self) -> HealthAnswer:
+    def storez(self) -> HttpProbeResponse:
         """Check every store, and report whether a snapshot of every cluster can be stored now."""
         try:
             checks = {
@@ -268,7 +270,7 @@ class OperatorProcess:
                 for name, controller in self.controllers.items()
             }
         except RuntimeError:  # the pool is shut down
-            return HealthAnswer(ok=False, lines=("the operator is stopping",))
+            return HttpProbeResponse(ok=False, lines=("the operator is stopping",))
         futures.wait(checks.values(), timeout=_STORE_CHECK_WAIT_SECONDS)
         is_ok = True
         lines = []
@@ -283,9 +285,9 @@ class OperatorProcess:
             else:
                 is_ok = False
                 lines += describe_problem(cluster, failure)
-        return HealthAnswer(is_ok, tuple(lines))
+        return HttpProbeResponse(is_ok, tuple(lines))
 
-    def _end_work(self, finished: Event) -> None:
+    def _stop_work(self, finished: Event) -> None:
         """Stop all work and then set `finished`.
 
         The scheduler is stopped even if a request controller fails to stop.
@@ -308,34 +310,42 @@ class OperatorProcess:
             job: str, pool: str, interval: timedelta, work: Callable[[], object], **job_options: Any
         ) -> None:
             job = f"{name}/{job}"
-            self._add(work, SteadyTrigger(interval, name=job), job=job, pool=pool, next_run_time=now, **job_options)
+            self._add_job(
+                work, StaggeredTrigger(interval, name=job), job=job, pool=pool, next_run_time=now, **job_options
+            )
 
         add_periodic("health", "rounds", cluster.health.interval, controller.check_health)
         add_periodic("catalogue", "catalogues", self._config.operator.catalogue_interval, controller.refresh)
         add_periodic("store-check", "rounds", CHECK_INTERVAL / 2, partial(self._check_store_until_usable, name))
-        add_periodic("sweep", "reading", _SWEEP_EVERY, controller.sweep)
-        if tripwire_terms(self._targets[name]) is not None:
-            add_periodic("tripwire", "tripwires", cluster.tripwire.interval, controller.watch_keys)
+        add_periodic("sweep", "reading", _SWEEP_INTERVAL, controller.sweep)
+        if mass_deletion_thresholds(self._targets[name]) is not None:
+            add_periodic("tripwire", "tripwires", cluster.tripwire.interval, controller.check_key_count)
         if controller.read_nodes is not None:
-            add_periodic("nodes", "nodes", _NODES_EVERY, controller.read_nodes)
+            add_periodic("nodes", "nodes", _NODE_CHECK_INTERVAL, controller.read_nodes)
         if controller.defragment is not None:
-            add_periodic("upkeep", "upkeep", _UPKEEP_EVERY, controller.defragment)
+            add_periodic("upkeep", "upkeep", _DEFRAGMENTATION_INTERVAL, controller.defragment)
         if cluster.watch is not None:
             # The first scan can take longer than the interval.
             add_periodic(
-                "watch", "watching", cluster.watch.interval, controller.watch_files, max_instances=_LOOKS_AT_ONCE
+                "watch",
+                "watching",
+                cluster.watch.interval,
+                controller.scan_external_backups,
+                max_instances=_MAX_JOB_INSTANCES,
             )
         elif cluster.schedule is not None:
-            slots = CronSlotTrigger(cluster.schedule.of_cluster(name))
-            check = partial(self._look_in_turn, name)
-            self._add(check, slots, job=f"{name}/schedule", pool="snapshots", next_run_time=now)
+            slots = CronSlotTrigger(cluster.schedule.for_cluster(name))
+            check = partial(self._dispatch_check, name)
+            self._add_job(check, slots, job=f"{name}/schedule", pool="snapshots", next_run_time=now)
         if cluster.verify is not None and (cluster.watch is None or "verify" in cluster.model_fields_set):
             schedule = CronSchedule(cluster.verify.cron, cluster.verify.time_zone, name, jitter=_VERIFY_JITTER)
-            self._add(controller.reverify, CronSlotTrigger(schedule), job=f"{name}/verification", pool="reading")
+            self._add_job(controller.reverify, CronSlotTrigger(schedule), job=f"{name}/verification", pool="reading")
         if (drills := drill_schedule(self._targets[name], cluster=name)) is not None:
-            self._add(controller.drill, CronSlotTrigger(drills), job=f"{name}/drill", pool="reading", next_run_time=now)
+            self._add_job(
+                controller.drill, CronSlotTrigger(drills), job=f"{name}/drill", pool="reading", next_run_time=now
+            )
 
-    def _add(self, work: Any, trigger: Any, *, job: str, pool: str, **job_options: Any) -> None:
+    def _add_job(self, work: Any, trigger: Any, *, job: str, pool: str, **job_options: Any) -> None:
         def unless_stopping() -> None:
             # A thread pool still runs its queued jobs after shutdown.
             if not self._context.cancellation.is_cancelled:
@@ -353,43 +363,45 @@ class OperatorProcess:
     def _resume_after_repair(self, cluster: str) -> None:
         """Read the store and retry a failed snapshot now, instead of after the retry delay."""
         self._refresh_now(cluster)
-        self._look_now(cluster)
+        self._check_schedules_now(cluster)
 
     def _refresh_now(self, cluster: str) -> None:
         work = self.controllers[cluster].refresh
         job = f"{cluster}/catalogue-again"
-        self._add(work, DateTrigger(timezone=UTC), job=job, pool="catalogues", max_instances=_LOOKS_AT_ONCE)
+        self._add_job(work, DateTrigger(timezone=UTC), job=job, pool="catalogues", max_instances=_MAX_JOB_INSTANCES)
 
-    def _look_now(self, cluster: str) -> None:
+    def _check_schedules_now(self, cluster: str) -> None:
         """Check immediately whether a snapshot or drill is due, for example after this replica becomes the leader."""
-        self._look_again(cluster, self._context.clock.now())
+        self._schedule_check(cluster, self._context.clock.now())
         if drill_schedule(self._targets[cluster], cluster=cluster) is not None:
             work = self.controllers[cluster].drill
             job = f"{cluster}/drill-again"
-            self._add(work, DateTrigger(timezone=UTC), job=job, pool="reading", max_instances=_LOOKS_AT_ONCE)
+            self._add_job(work, DateTrigger(timezone=UTC), job=job, pool="reading", max_instances=_MAX_JOB_INSTANCES)
 
-    def _look_again(self, cluster: str, at: datetime) -> None:
+    def _schedule_check(self, cluster: str, at: datetime) -> None:
         if not self._context.cancellation.is_cancelled:
-            work = partial(self._look_in_turn, cluster)
+            work = partial(self._dispatch_check, cluster)
             # Convert the time to the system clock that the scheduler uses, which can be off by several seconds.
             trigger = DateTrigger(SystemClock().now() + (at - self._context.clock.now()), timezone=UTC)
-            self._add(work, trigger, job=f"{cluster}/again", pool="snapshots", max_instances=_LOOKS_AT_ONCE)
+            self._add_job(work, trigger, job=f"{cluster}/again", pool="snapshots", max_instances=_MAX_JOB_INSTANCES)
 
-    def _look_in_turn(self, cluster: str) -> None:
+    def _dispatch_check(self, cluster: str) -> None:
         """Check the snapshot schedule, using a separate pool for unreachable clusters so that they do not delay
         others.
         """
         report = self.board.of(cluster).report
-        if report is None or not report.is_silent:
-            self._look(cluster)
+        if report is None or not report.is_unreachable:
+            self._check_schedule(cluster)
             return
-        work = partial(self._look, cluster)
-        self._add(work, DateTrigger(timezone=UTC), job=f"{cluster}/silent", pool="silent", max_instances=_LOOKS_AT_ONCE)
+        work = partial(self._check_schedule, cluster)
+        self._add_job(
+            work, DateTrigger(timezone=UTC), job=f"{cluster}/silent", pool="silent", max_instances=_MAX_JOB_INSTANCES
+        )
 
-    def _look(self, cluster: str) -> None:
-        next_check_at = self.controllers[cluster].look_at_schedule()
+    def _check_schedule(self, cluster: str) -> None:
+        next_check_at = self.controllers[cluster].check_schedule()
         if next_check_at is not None:
-            self._look_again(cluster, next_check_at)
+            self._schedule_check(cluster, next_check_at)
 
 
 def _has_local_fault(state: ClusterState) -> bool:
@@ -398,7 +410,7 @@ def _has_local_fault(state: ClusterState) -> bool:
 
 
 def _describe_check(state: ClusterState) -> str:
-    if not state.was_looked_at:
+    if not state.was_checked:
         return "not checked yet"
     return "cannot connect to etcd because of a local error" if _has_local_fault(state) else "checked"
 
@@ -406,9 +418,9 @@ def _describe_check(state: ClusterState) -> str:
 def _make_scheduler(config: Config, context: Context) -> JobScheduler:
     cluster_count = len(config.clusters)
     pool_sizes = dict.fromkeys(("snapshots", "silent", "watching"), config.operator.snapshot_workers)
-    for pool, max_workers in _MOST_WORKERS.items():
+    for pool, max_workers in _MAX_WORKERS.items():
         pool_sizes[pool] = min(max_workers, cluster_count)
-    pool_sizes["rounds"] = min(_MOST_ROUND_WORKERS, 2 * cluster_count)
+    pool_sizes["rounds"] = min(_MAX_HEALTH_WORKERS, 2 * cluster_count)
 
     return JobScheduler(
         clock=SystemClock(),

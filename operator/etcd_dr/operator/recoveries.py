@@ -21,31 +21,31 @@ from threading import RLock
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.journal import DirectoryJournal
-from etcd_dr.adapters.kubernetes.requests import need_recovery_rights
+from etcd_dr.adapters.kubernetes.requests import require_recovery_permissions
 from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
-from etcd_dr.commands import PlanChoice
+from etcd_dr.commands import RecoveryPlanOptions
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer
+from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails
 from etcd_dr.domain.operator.recovery_requests import (
-    Move,
-    answer_of,
-    assessed,
-    awaiting_approval,
-    blocked,
-    needs_word,
-    next_move,
-    not_in_pods,
-    planned,
-    progressed,
+    RecoveryRequestAction,
+    assessment_fields,
+    awaiting_approval_status,
+    blocked_status,
+    details_of,
+    find_blocking_entry,
+    next_recovery_action,
+    outdated_plan_reason,
+    plan_fields,
+    progress_fields,
     recovery_status,
-    reported,
     spec_of,
-    stopped,
-    why_outdated,
+    stopped_status,
+    summarize_report,
+    unsupported_platform_status,
 )
-from etcd_dr.domain.operator.requests import Request, RequestKind, RequestPhase, RequestStatus, refused
-from etcd_dr.domain.recovery.candidate import Way
+from etcd_dr.domain.operator.requests import RequestKind, RequestPhase, RequestResource, RequestStatus, rejected_status
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.errors import (
@@ -65,9 +65,9 @@ from etcd_dr.errors import (
     UsageError,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.operator.jobs import Loop
-from etcd_dr.operator.logs import as_ours, error_fields, log_failure
-from etcd_dr.operator.requests import RequestParts, RequestWatch
+from etcd_dr.operator.jobs import BackgroundLoop
+from etcd_dr.operator.logs import error_fields, log_failure, wrap_error
+from etcd_dr.operator.requests import RequestDependencies, RequestWatch
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring import layout_of, open_target_store
 from etcd_dr.wiring.members import open_control_plane
@@ -76,19 +76,19 @@ from etcd_dr.wiring.session import ConfiguredSessionDependencies, parse_plan_cho
 from etcd_dr.workflows.recovery.run import (
     RecoveryOutcome,
     abort_recovery,
-    end_hold,
-    release_unused_lock,
+    release_orphaned_lock,
     resume_recovery,
     run_plan,
+    unblock_scheduling,
 )
-from etcd_dr.workflows.recovery.session import Look, Session, need_checked_members
+from etcd_dr.workflows.recovery.session import RecoveryOverview, RecoverySession, require_tls_verification
 
-_LOOK_EVERY_SECONDS = 5.0
-_HOLD_SECONDS = 120.0
-_WRITE_TRIES = 5
+_RECONCILE_INTERVAL_SECONDS = 5.0
+_HOLD_TIMEOUT_SECONDS = 120.0
+_MAX_WRITE_ATTEMPTS = 5
 _STEP_EVENTS = {EntryKind.DONE: "StepDone", EntryKind.FAILED: "StepFailed", EntryKind.UNDONE: "StepUndone"}
-_WITHOUT_PLAN = {RequestPhase.ASSESSING: "assessing the members, the PVCs and the store"}
-OpenSession = Callable[[Context], AbstractContextManager[Session]]
+_MESSAGES_WITHOUT_PLAN = {RequestPhase.ASSESSING: "assessing the members, the PVCs and the store"}
+RecoverySessionFactory = Callable[[Context], AbstractContextManager[RecoverySession]]
 
 
 class RecoveryController:
@@ -97,17 +97,22 @@ class RecoveryController:
     `sessions` contains a session factory for each cluster that runs in pods.
     """
 
-    def __init__(self, parts: RequestParts, sessions: Mapping[str, OpenSession]) -> None:
+    def __init__(self, parts: RequestDependencies, sessions: Mapping[str, RecoverySessionFactory]) -> None:
         self._parts = parts
         self._sessions = sessions
         self._running: dict[str, CancellationSwitch] = {}
         self.watch = RequestWatch(RequestKind.RECOVERY, parts, on_change=self._on_change)
         self._loops = [
-            Loop(f"recoveries-{name}", partial(self.look, name), every=_LOOK_EVERY_SECONDS, failed=self._failed)
+            BackgroundLoop(
+                f"recoveries-{name}",
+                partial(self.reconcile, name),
+                interval=_RECONCILE_INTERVAL_SECONDS,
+                on_error=self._handle_error,
+            )
             for name in ("", *sessions)
         ]
         for cluster in sessions:
-            parts.metrics.begin(cluster=cluster, kind=RequestKind.RECOVERY.value)
+            parts.metrics.initialize(cluster=cluster, kind=RequestKind.RECOVERY.value)
 
     def start(self) -> None:
         for loop in (self.watch, *self._loops):
@@ -116,71 +121,73 @@ class RecoveryController:
     def stop(self) -> None:
         """Stop the threads and wait for them. A running recovery is interrupted by the process's cancellation."""
         for loop in (self.watch, *self._loops):
-            loop.ask_to_stop()
+            loop.request_stop()
         for loop in (self.watch, *self._loops):
             loop.stop()
 
-    def look(self, cluster: str) -> None:
+    def reconcile(self, cluster: str) -> None:
         """Perform the next action for each request of a cluster.
 
         If `cluster` is empty, reject the requests for unsupported clusters instead. Raises KubernetesError if an API
         call fails.
         """
-        for request in sorted(self.watch.known(), key=lambda request: request.created_at):
+        for request in sorted(self.watch.resources(), key=lambda request: request.created_at):
             with suppress(ResourceConflict, ResourceMissing):  # the watch will deliver the newer state
                 if not cluster and request.cluster not in self._sessions and request.phase is None:
-                    self._refuse(request)
+                    self._reject(request)
                 elif cluster and request.cluster == cluster and request.phase is not RequestPhase.REFUSED:
-                    self._move(request, next_move(request))
+                    self._perform(request, next_recovery_action(request))
 
-    def _refuse(self, request: Request) -> None:
+    def _reject(self, request: RequestResource) -> None:
         now = self._parts.context.clock.now()
         controllers = self._parts.controllers
-        status = not_in_pods(request.cluster, at=now)
+        status = unsupported_platform_status(request.cluster, at=now)
         if request.cluster not in controllers:
             message = f"unknown cluster; this operator manages: {', '.join(sorted(controllers))}"
-            status = refused(reason="UnknownCluster", message=message, at=now)
-        _Answering(self._parts, request).claim(status)
+            status = rejected_status(reason="UnknownCluster", message=message, at=now)
+        _RecoveryStatusWriter(self._parts, request).claim(status)
 
-    def _move(self, request: Request, action: Move) -> None:
-        if action is Move.WAIT:
+    def _perform(self, request: RequestResource, action: RecoveryRequestAction) -> None:
+        if action is RecoveryRequestAction.WAIT:
             return
         with self._parts.leadership.work(request.cluster) as term:
             if term is None or term.cancellation.is_cancelled:
                 return
             switch = CancellationSwitch()
-            if action in (Move.RUN, Move.CONTINUE) and not spec_of(request).abort:
+            if action in (RecoveryRequestAction.RUN, RecoveryRequestAction.CONTINUE) and not spec_of(request).abort:
                 self._running[request.uid] = switch
             try:
                 with term.cancellation.on_cancel(lambda: switch.cancel(term.cancellation.reason)), suppress(Cancelled):
-                    open_session = partial(self._sessions[request.cluster], self._parts.context.stopped_by(switch))
-                    _Turn(self._parts, request, open_session).make(action)
+                    open_session = partial(
+                        self._sessions[request.cluster], self._parts.context.with_cancellation(switch)
+                    )
+                    _RecoveryActionRunner(self._parts, request, open_session).perform(action)
             finally:
                 self._running.pop(request.uid, None)
 
     def _on_change(self) -> None:
-        for request in self.watch.known():
+        for request in self.watch.resources():
             if spec_of(request).abort and (switch := self._running.get(request.uid)) is not None:
                 switch.cancel("spec.abort")
         for loop in self._loops:
             loop.wake()
 
-    def _failed(self, error: Exception) -> None:
-        self._parts.metrics.add("kubernetes_call_failures", code=as_ours(error).code)
+    def _handle_error(self, error: Exception) -> None:
+        self._parts.metrics.add("kubernetes_call_failures", code=wrap_error(error).code)
         log_failure(self._parts.context.events, "requests.failed", error)
 
 
-class _Answering:
+class _RecoveryStatusWriter:
     """Writes the status and events of one request, and keeps its latest version in `request`.
 
     The writer may be used from multiple threads.
     """
 
-    def __init__(self, parts: RequestParts, request: Request) -> None:
+    def __init__(self, parts: RequestDependencies, request: RequestResource) -> None:
         self.request = request
         self._parts = parts
         self._api = parts.api
-        self._place = {"cluster": request.cluster, "request": f"{request.kind}/{request.name}"}
+        self._log_fields = {"cluster": request.cluster, "request": f"{request.kind}/{request.name}"}
         self.lock = RLock()
 
     def claim(self, status: RequestStatus) -> None:
@@ -193,15 +200,15 @@ class _Answering:
         if status.phase is not previous_phase:
             self._announce(status)
 
-    def write(self, status_for: Callable[[Request], RequestStatus]) -> None:
+    def write(self, build_status: Callable[[RequestResource], RequestStatus]) -> None:
         """Write the status, retrying on conflicts as long as no other process has claimed the request.
 
         `build_status` receives the latest version of the request on each attempt.
         """
         with self.lock:
-            for _ in range(_WRITE_TRIES):
+            for _ in range(_MAX_WRITE_ATTEMPTS):
                 with suppress(ResourceConflict):
-                    return self.claim(status_for(self.request))
+                    return self.claim(build_status(self.request))
                 current = self._api.get(self.request)
                 if (current.uid, current.claimed_by) != (self.request.uid, self.request.claimed_by):
                     break
@@ -210,14 +217,16 @@ class _Answering:
                 "cannot update the status: another client modified the resource", subject=self.request.name
             )
 
-    def event(self, reason: str, message: str, *, is_bad: bool = False) -> None:
+    def create_event(self, reason: str, message: str, *, is_warning: bool = False) -> None:
         """Create a Kubernetes event. A failure is logged and does not affect the request."""
         try:
             self._api.create_event(
-                self.request, severity="Warning" if is_bad else "Normal", reason=reason, message=message
+                self.request, severity="Warning" if is_warning else "Normal", reason=reason, message=message
             )
         except KubernetesError as error:
-            self._parts.context.events.emit("request.word_lost", level="warning", **self._place, **error_fields(error))
+            self._parts.context.events.emit(
+                "request.word_lost", level="warning", **self._log_fields, **error_fields(error)
+            )
 
     def _announce(self, status: RequestStatus) -> None:
         failure = status.failure
@@ -228,13 +237,15 @@ class _Answering:
             "",
         )
         message = hint(failure.message if failure else plan, next_step)
-        self.event(
-            phase.value, message or _WITHOUT_PLAN.get(phase, "the recovery was not started"), is_bad=failure is not None
+        self.create_event(
+            phase.value,
+            message or _MESSAGES_WITHOUT_PLAN.get(phase, "the recovery was not started"),
+            is_warning=failure is not None,
         )
         self._parts.context.events.emit(
             "request.answered",
             level="warning" if failure else "info",
-            **self._place,
+            **self._log_fields,
             phase=phase.value,
             error_code=failure.code if failure else None,
             error=failure.message if failure else None,
@@ -244,52 +255,55 @@ class _Answering:
             self._parts.metrics.add("requests_answered", cluster=cluster, kind=self.request.kind, phase=phase.value)
 
 
-class _CutOff(Exception):
+class _FinalCheckInterrupted(Exception):
     """The process was stopped during the final check before a recovery.
 
     Unlike `Cancelled`, this exception does not close the recovery, so the approval remains valid.
     """
 
 
-class _Outdated(Exception):
+class _ApprovedPlanOutdated(Exception):
     """The approved plan can no longer be started and must be replaced."""
 
 
-class _Turn(_Answering):
+class _RecoveryActionRunner(_RecoveryStatusWriter):
     """Performs one action for an EtcdRecovery.
 
     `perform` raises Cancelled if it is interrupted, and KubernetesError if the status cannot be written.
     """
 
     def __init__(
-        self, parts: RequestParts, request: Request, open_session: Callable[[], AbstractContextManager[Session]]
+        self,
+        parts: RequestDependencies,
+        request: RequestResource,
+        open_session: Callable[[], AbstractContextManager[RecoverySession]],
     ) -> None:
         super().__init__(parts, request)
         self._open_session = open_session
         self._clock = parts.context.clock
         self._spec = spec_of(request)
-        self._answer = answer_of(request)
-        self._by = f"{request.kind} {request.namespace}/{request.name}"
+        self._details = details_of(request)
+        self._owner = f"{request.kind} {request.namespace}/{request.name}"
         self._entries: list[JournalEntry] = []
 
-    def make(self, move: Move) -> None:
-        if move is Move.ASSESS:
+    def perform(self, action: RecoveryRequestAction) -> None:
+        if action is RecoveryRequestAction.ASSESS:
             self._assess()
-        elif move is Move.EXPLAIN:
-            status = awaiting_approval(self.request, self._answer, is_new=False)
+        elif action is RecoveryRequestAction.EXPLAIN:
+            status = awaiting_approval_status(self.request, self._details, is_new=False)
             self.claim(status)
             if self._spec.approved:
                 approval = next(condition for condition in status.conditions if condition.name == "Approved")
-                self.event(approval.reason, approval.message, is_bad=True)
-        elif move is Move.RELEASE:
+                self.create_event(approval.reason, approval.message, is_warning=True)
+        elif action is RecoveryRequestAction.RELEASE:
             self._release()
-        elif move is Move.CLOSE:
-            self.claim(self._closed())
+        elif action is RecoveryRequestAction.CLOSE:
+            self.claim(self._aborted_status())
         else:
-            self._run(has_word=move is Move.RUN)
+            self._run(is_user_requested=action is RecoveryRequestAction.RUN)
 
-    def _closed(self) -> RequestStatus:
-        details = self._answer.replace(plan=None, steps=(), progress="", next_step="")
+    def _aborted_status(self) -> RequestStatus:
+        details = self._details.replace(plan=None, steps=(), progress="", next_step="")
         return replace(recovery_status(RequestPhase.ABORTED, details), finished_at=self._clock.now())
 
     def _assess(self) -> None:
@@ -302,39 +316,47 @@ class _Turn(_Answering):
                     ShellCommand("kubectl explain etcdrecovery.spec"),
                 ),
             )
-            self.claim(recovery_status(RequestPhase.BLOCKED, RecoveryAnswer(held=self._answer.held), failure=failure))
+            self.claim(
+                recovery_status(RequestPhase.BLOCKED, RecoveryResourceDetails(held=self._details.held), failure=failure)
+            )
             return
-        self._answer = RecoveryAnswer(held=self._answer.held, observed_spec=self._spec)
-        self.claim(recovery_status(RequestPhase.ASSESSING, self._answer))
+        self._details = RecoveryResourceDetails(held=self._details.held, observed_spec=self._spec)
+        self.claim(recovery_status(RequestPhase.ASSESSING, self._details))
         try:
             with self._open_session() as session:
-                plan = self._plan(replace(session, by=self._by))
+                plan = self._plan(replace(session, author=self._owner))
         except Cancelled:
             raise
         except Exception as error:  # noqa: BLE001 - every error is reported in the status
-            failure = Failure.of(as_ours(error))
-            self.write(lambda current: blocked(current, self._answer, failure))
+            failure = Failure.of(wrap_error(error))
+            self.write(lambda current: blocked_status(current, self._details, failure))
         else:
-            self.write(lambda current: awaiting_approval(current, self._answer.replace(**planned(plan)), is_new=True))
+            self.write(
+                lambda current: awaiting_approval_status(
+                    current, self._details.replace(**plan_fields(plan)), is_new=True
+                )
+            )
 
-    def _plan(self, session: Session) -> Plan:
+    def _plan(self, session: RecoverySession) -> Plan:
         """Assess the cluster and save a plan for approval, after blocking pod scheduling if `spec.hold` is set.
 
         The status details are updated after each step, so they are available even if planning fails.
         """
-        choice = parse_plan_choice(PlanChoice(**self._spec.choice))
-        need_checked_members(session.target)
-        _need_no_recovery(session)
+        choice = parse_plan_choice(RecoveryPlanOptions(**self._spec.plan_options))
+        require_tls_verification(session.target)
+        _raise_if_locked(session)
         if self._spec.hold and session.control_plane is not None:
-            session.control_plane.hold(stops_failing=True, deadline=_HOLD_SECONDS)
-            self._answer = self._answer.replace(held=True)
-            self.write(lambda _: recovery_status(RequestPhase.ASSESSING, self._answer))
-            self.event(
+            session.control_plane.hold(stops_failing=True, deadline=_HOLD_TIMEOUT_SECONDS)
+            self._details = self._details.replace(held=True)
+            self.write(lambda _: recovery_status(RequestPhase.ASSESSING, self._details))
+            self.create_event(
                 "Held", "new pods of the StatefulSet are blocked by a scheduling gate; running pods are not affected"
             )
-        overview = session.look(choice)
+        overview = session.assess(choice)
         session.context.raise_if_cancelled()  # an interrupted assessment is incomplete
-        self._answer = self._answer.replace(**assessed(self.request, overview.assessment, overview.candidates))
+        self._details = self._details.replace(
+            **assessment_fields(self.request, overview.assessment, overview.candidates)
+        )
         try:
             plan = session.plan(overview, choice.options)
         except NothingPossible as error:
@@ -343,137 +365,143 @@ class _Turn(_Answering):
                 "why it is unavailable."
             )
             raise
-        _need_key(plan, overview)
-        _proposals(session).create(plan)
+        _require_decryption_key(plan, overview)
+        _open_proposals(session).create(plan)
         return plan
 
     def _release(self) -> None:
         request = self.request
         try:
             with self._open_session() as session:
-                _need_no_recovery(session)
-                warnings = end_hold(session.control_plane)
+                _raise_if_locked(session)
+                warnings = unblock_scheduling(session.control_plane)
         except RecoveryLocked:
             warnings = ["the StatefulSet's pods cannot be scheduled until the current recovery finishes"]
         is_final = request.phase is not None and request.phase.is_final
         phase = request.phase if is_final and request.phase else RequestPhase.PENDING
-        details = self._answer.replace(held=False) if is_final else RecoveryAnswer()
+        details = self._details.replace(held=False) if is_final else RecoveryResourceDetails()
         status = replace(
             recovery_status(phase, details), started_at=request.started_at, finished_at=request.finished_at
         )
         self.write(lambda _: status)
         message = warnings[0] if warnings else "the scheduling gate was removed from the StatefulSet's pod template"
-        self.event("StaysHeld" if warnings else "Released", message, is_bad=bool(warnings))
+        self.create_event("StaysHeld" if warnings else "Released", message, is_warning=bool(warnings))
 
-    def _run(self, *, has_word: bool) -> None:
-        plan_status = self._answer.plan
+    def _run(self, *, is_user_requested: bool) -> None:
+        plan_status = self._details.plan
         if plan_status is None:
-            self._plan_anew("the status does not contain a plan")
+            self._request_new_plan("the status does not contain a plan")
             return
         spec_fields = {"approved": plan_status.digest, "retry": self._spec.retry, "abort": self._spec.abort}
-        self._answer = self._answer.having_seen(**spec_fields).replace(next_step="")
-        self.claim(self._running())
+        self._details = self._details.with_observed_spec(**spec_fields).replace(next_step="")
+        self.claim(self._running_status())
         try:
             with self._open_session() as session:
-                outcome = self._carry_out(session, plan_status.recovery_id, plan_status.digest, has_word=has_word)
-        except (Cancelled, _CutOff):
+                outcome = self._execute(
+                    session, plan_status.recovery_id, plan_status.digest, is_user_requested=is_user_requested
+                )
+        except (Cancelled, _FinalCheckInterrupted):
             return  # the phase stays `Running`, so the next leader resumes or aborts
-        except _Outdated as outdated:
-            self._plan_anew(str(outdated))
+        except _ApprovedPlanOutdated as outdated:
+            self._request_new_plan(str(outdated))
             return
         except Exception as error:  # noqa: BLE001 - every error is reported in the status
-            self._fail(Failure.of(as_ours(error)))
+            self._fail(Failure.of(wrap_error(error)))
             return
         if outcome is not None and outcome.report.begun_at is not None:
-            self._end(outcome)
+            self._finish(outcome)
         elif self._spec.abort:
-            self.write(lambda _: self._closed())
+            self.write(lambda _: self._aborted_status())
         else:
-            self._plan_anew("the recovery ended before its first step ran")
+            self._request_new_plan("the recovery ended before its first step ran")
 
-    def _carry_out(self, session: Session, recovery_id: str, digest: str, *, has_word: bool) -> RecoveryOutcome | None:
+    def _execute(
+        self, session: RecoverySession, recovery_id: str, digest: str, *, is_user_requested: bool
+    ) -> RecoveryOutcome | None:
         """Start, resume or abort the recovery according to the journal and the spec.
 
         Return None if the recovery was aborted before it started.
         """
         ports = session.ports()
         journal_plan = ports.journal.plan(recovery_id)
-        plan = journal_plan or _proposals(session).plan(recovery_id)
+        plan = journal_plan or _open_proposals(session).plan(recovery_id)
         self._entries = list(ports.journal.entries(recovery_id)) if journal_plan else []
-        reason = "" if self._entries else why_outdated(self.request, plan, now=self._clock.now())
+        reason = "" if self._entries else outdated_plan_reason(self.request, plan, now=self._clock.now())
         if not self._entries and (reason or self._spec.abort):
-            release_unused_lock(recovery_id, ports)
+            release_orphaned_lock(recovery_id, ports)
             # The journal has a plan but no entries if the run was interrupted or blocked by the StatefulSet's owner.
             if journal_plan is not None:
-                abort_recovery(recovery_id, ports, by=self._by)
+                abort_recovery(recovery_id, ports, by=self._owner)
             if self._spec.abort:
                 return None
-            raise _Outdated(reason)
+            raise _ApprovedPlanOutdated(reason)
         if plan is None or str(plan.digest) != digest:
             raise JournalDamaged(
                 f"the plan in the journal does not match the approved digest {digest}",
                 subject=f"recovery {recovery_id}",
             )
-        self._answer = self._answer.replace(**progressed(plan, self._entries))
+        self._details = self._details.replace(**progress_fields(plan, self._entries))
         state = JournalProgress.of(self._entries).state
-        on_entry = partial(self._show, plan)
-        if not has_word and (entry := needs_word(self._entries)) is not None:
+        on_entry = partial(self._publish_progress, plan)
+        if not is_user_requested and (entry := find_blocking_entry(self._entries)) is not None:
             error_class = StepFailed if entry.kind is EntryKind.FAILED else HandsNeeded
             raise error_class(f"step {entry.step}: {entry.detail}", subject=f"recovery {recovery_id}")
-        if state is RecoveryState.ABORTING or (self._spec.abort and not state.is_over):
-            return abort_recovery(recovery_id, ports, by=self._by, on_entry=on_entry)
+        if state is RecoveryState.ABORTING or (self._spec.abort and not state.is_terminal):
+            return abort_recovery(recovery_id, ports, by=self._owner, on_entry=on_entry)
 
         def facts_now() -> PlanFacts:
             with suppress(Cancelled):
-                facts = session.facts_now(plan)
+                facts = session.current_facts(plan)
                 session.context.raise_if_cancelled()
                 return facts
-            raise _CutOff
+            raise _FinalCheckInterrupted
 
         if journal_plan is None:
-            return run_plan(plan, ports, by=self._by, facts_now=facts_now, on_entry=on_entry)
-        return resume_recovery(recovery_id, ports, by=self._by, facts_now=facts_now, on_entry=on_entry)
+            return run_plan(plan, ports, by=self._owner, read_facts=facts_now, on_entry=on_entry)
+        return resume_recovery(recovery_id, ports, by=self._owner, read_facts=facts_now, on_entry=on_entry)
 
-    def _running(self) -> RequestStatus:
-        status = recovery_status(RequestPhase.RUNNING, self._answer)
+    def _running_status(self) -> RequestStatus:
+        status = recovery_status(RequestPhase.RUNNING, self._details)
         started_at = self.request.started_at
         return replace(status, claimed_by=self._parts.holder, started_at=started_at or self._clock.now())
 
-    def _show(self, plan: Plan, entry: JournalEntry) -> None:
+    def _publish_progress(self, plan: Plan, entry: JournalEntry) -> None:
         """Publish a journal entry in the status.
 
         API errors are ignored, so the recovery continues even if the API is down or the resource is deleted.
         """
         with self.lock, suppress(KubernetesError):
             self._entries.append(entry)
-            self._answer = self._answer.replace(**progressed(plan, self._entries))
-            self.write(lambda _: self._running())
+            self._details = self._details.replace(**progress_fields(plan, self._entries))
+            self.write(lambda _: self._running_status())
             if entry.kind in _STEP_EVENTS:
                 message = f"{entry.step}: {entry.detail or plan.step(entry.step).title}"
-                self.event(_STEP_EVENTS[entry.kind], message, is_bad=entry.kind is EntryKind.FAILED)
+                self.create_event(_STEP_EVENTS[entry.kind], message, is_warning=entry.kind is EntryKind.FAILED)
 
     def _fail(self, failure: Failure) -> None:
         progress = JournalProgress.of(self._entries)
-        if progress.begun_at is not None or not progress.state.is_over:
-            self.write(lambda current: stopped(current, self._answer, failure))
+        if progress.started_at is not None or not progress.state.is_terminal:
+            self.write(lambda current: stopped_status(current, self._details, failure))
         elif failure.code == PlanStale.code:
-            self._plan_anew(failure.message)
+            self._request_new_plan(failure.message)
         else:  # the final check before the first step failed, so the plan cannot be reused
-            self.write(lambda current: blocked(current, self._answer, failure))
+            self.write(lambda current: blocked_status(current, self._details, failure))
 
-    def _end(self, outcome: RecoveryOutcome) -> None:
+    def _finish(self, outcome: RecoveryOutcome) -> None:
         is_finished = outcome.state is RecoveryState.FINISHED
-        report = reported(outcome.report, outcome.warnings, is_finished=is_finished)
-        details = self._answer.replace(report=report, held=self._answer.held and not is_finished)
+        report = summarize_report(outcome.report, outcome.warnings, is_finished=is_finished)
+        details = self._details.replace(report=report, held=self._details.held and not is_finished)
         status = recovery_status(RequestPhase.COMPLETED if is_finished else RequestPhase.ABORTED, details)
         self.write(lambda current: replace(status, started_at=current.started_at, finished_at=self._clock.now()))
 
-    def _plan_anew(self, reason: str) -> None:
-        self.write(lambda _: recovery_status(RequestPhase.PENDING, RecoveryAnswer(held=self._answer.held)))
-        self.event("PlanStale", f"{reason}. Nothing was changed. The new plan requires a new approval.", is_bad=True)
+    def _request_new_plan(self, reason: str) -> None:
+        self.write(lambda _: recovery_status(RequestPhase.PENDING, RecoveryResourceDetails(held=self._details.held)))
+        self.create_event(
+            "PlanStale", f"{reason}. Nothing was changed. The new plan requires a new approval.", is_warning=True
+        )
 
 
-def _proposals(session: Session) -> DirectoryJournal:
+def _open_proposals(session: RecoverySession) -> DirectoryJournal:
     """Return the storage for plans that await approval.
 
     It is separate from the recovery journals, in which any plan would be treated as a recovery to resume.
@@ -481,8 +509,8 @@ def _proposals(session: Session) -> DirectoryJournal:
     return DirectoryJournal(recoveries_dir(session.state_dir, session.layout.cluster).with_name("proposals"))
 
 
-def _need_no_recovery(session: Session) -> None:
-    if (lock := session.lock()) is not None:
+def _raise_if_locked(session: RecoverySession) -> None:
+    if (lock := session.find_lock()) is not None:
         raise RecoveryLocked(
             f"recovery {lock.recovery_id}, started by {lock.by}, has not finished",
             next_step=hint(
@@ -492,8 +520,8 @@ def _need_no_recovery(session: Session) -> None:
         )
 
 
-def _need_key(plan: Plan, overview: Look) -> None:
-    if plan.way is Way.RESTORE and overview.key_error is not None:
+def _require_decryption_key(plan: Plan, overview: RecoveryOverview) -> None:
+    if plan.method is RecoveryMethod.RESTORE and overview.key_error is not None:
         raise IdentityMissing(
             f"the operator has no private key that can decrypt snapshot {plan.chosen.target}: {overview.key_error}",
             next_step=hint(
@@ -505,16 +533,16 @@ def _need_key(plan: Plan, overview: Look) -> None:
 
 
 @contextmanager
-def _open_session(target: Target, pods: PodsSection, state_dir: Path, context: Context) -> Iterator[Session]:
+def _open_session(target: Target, pods: PodsSection, state_dir: Path, context: Context) -> Iterator[RecoverySession]:
     with closing(open_statefulset(pods)) as statefulset:
-        need_recovery_rights(statefulset)
+        require_recovery_permissions(statefulset)
     with ExitStack() as stack:
         store = stack.enter_context(closing(open_target_store(target, context)))
         plane = stack.enter_context(closing(open_control_plane(target, context)))
-        yield Session(
+        yield RecoverySession(
             target,
             store,
-            layout_of(target.need_store(), target.name or ""),
+            layout_of(target.require_store(), target.name or ""),
             plane,
             context,
             state_dir,
@@ -522,12 +550,12 @@ def _open_session(target: Target, pods: PodsSection, state_dir: Path, context: C
         )
 
 
-def make_recovery_controller(parts: RequestParts, targets: Mapping[str, Target]) -> RecoveryController:
+def make_recovery_controller(parts: RequestDependencies, targets: Mapping[str, Target]) -> RecoveryController:
     """Create the controller for the clusters that run in pods, without calling the Kubernetes API.
 
     Raises ConfigError if such a cluster has no state directory.
     """
-    sessions: dict[str, OpenSession] = {}
+    sessions: dict[str, RecoverySessionFactory] = {}
     for name, target in targets.items():
         plane = target.control_plane
         if plane is None or plane.platform != "pods" or plane.pods is None:

@@ -28,20 +28,20 @@ from etcd_dr.domain.operator.requests import (
     INTERRUPTED,
     UID_LABEL,
     RecordChanges,
-    Request,
     RequestAction,
     RequestKind,
     RequestPhase,
+    RequestResource,
     RequestStatus,
-    decide,
-    drill_completed,
-    failed,
-    given_back,
+    decide_request_action,
+    drill_completed_status,
+    failed_status,
     plan_records,
-    recorded,
-    refused,
-    running,
-    snapshot_completed,
+    rejected_status,
+    released_status,
+    running_status,
+    snapshot_completed_status,
+    snapshot_record_status,
 )
 from etcd_dr.errors import (
     ApiUnreachable,
@@ -55,27 +55,27 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import hint
 from etcd_dr.operator.controller import ClusterController
-from etcd_dr.operator.jobs import Loop
+from etcd_dr.operator.jobs import BackgroundLoop
 from etcd_dr.operator.leadership import replica_name
-from etcd_dr.operator.logs import as_ours, error_fields, log_failure
+from etcd_dr.operator.logs import error_fields, log_failure, wrap_error
 from etcd_dr.operator.metrics import REQUEST_COUNTERS, Counters
-from etcd_dr.operator.snapshots import Occasion
+from etcd_dr.operator.snapshots import SnapshotRunOrigin
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Leadership, RequestApi, RequestChanges, Term
 from etcd_dr.wiring import open_request_api
 
-_LOOK_EVERY_SECONDS = 5.0
+_RECONCILE_INTERVAL_SECONDS = 5.0
 _WATCH_SECONDS = 60
-_SHORTEST_WATCH_SECONDS = 1.0
+_MIN_WATCH_SECONDS = 1.0
 _STOP_SECONDS = 2.0
-_REPORT_TRIES = 3
+_MAX_WRITE_ATTEMPTS = 3
 _KINDS = (RequestKind.SNAPSHOT, RequestKind.DRILL)
 """EtcdRecovery resources are handled by operator/recoveries.py."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class RequestParts:
+class RequestDependencies:
     """The dependencies of the custom resource controllers.
 
     `holder` is the unique name of this process. `workers` is the maximum number of concurrent requests.
@@ -92,16 +92,16 @@ class RequestParts:
     workers: int = 1
 
 
-class RequestWatch(Loop):
+class RequestWatch(BackgroundLoop):
     """Keeps a cache of one kind of custom resource up to date by listing and watching.
 
     Each list reflects all earlier writes. API failures are retried with backoff. `on_change` is called after every
     cache update and must not block.
     """
 
-    def __init__(self, kind: RequestKind, parts: RequestParts, *, on_change: Callable[[], None]) -> None:
+    def __init__(self, kind: RequestKind, parts: RequestDependencies, *, on_change: Callable[[], None]) -> None:
         self.kind = kind
-        self.lists = 0
+        self.list_count = 0
         """The number of completed list calls. The cache is not valid while this is 0."""
         self._parts = parts
         self._api = parts.api
@@ -109,58 +109,60 @@ class RequestWatch(Loop):
         self._clock = parts.context.clock
         self._events = parts.context.events
         self._lock = Lock()
-        self._known: dict[str, Request] = {}
-        self._open: RequestChanges | None = None
-        self._is_reported = False
+        self._cache: dict[str, RequestResource] = {}
+        self._current_watch: RequestChanges | None = None
+        self._has_logged_error = False
         # A short stop timeout is safe because this thread only reads.
-        super().__init__(f"watch-{kind.value}", self._follow, every=0, failed=self._report, ends_within=_STOP_SECONDS)
+        super().__init__(
+            f"watch-{kind.value}", self._follow, interval=0, on_error=self._handle_error, stop_timeout=_STOP_SECONDS
+        )
         parts.metrics.set("requests_followed", 0, kind=kind.value)
 
-    def ask_to_stop(self) -> None:
+    def request_stop(self) -> None:
         """Signal the thread to stop, and interrupt the current watch.
 
         A call that is still waiting for the start of its response cannot be interrupted.
         """
-        super().ask_to_stop()
+        super().request_stop()
         with self._lock:
-            watch = self._open
+            watch = self._current_watch
         if watch is not None:
             watch.stop()
 
-    def known(self) -> tuple[Request, ...]:
+    def resources(self) -> tuple[RequestResource, ...]:
         """Return the cached resources."""
         with self._lock:
-            return tuple(self._known.values())
+            return tuple(self._cache.values())
 
     def list_and_watch(self) -> None:
         """List the resources, then watch them until the next resync. Raises KubernetesError on failure."""
         listing = self._api.list(self.kind)
         with self._lock:
-            self._known = {request.uid: request for request in listing.requests}
-            self.lists += 1
+            self._cache = {request.uid: request for request in listing.requests}
+            self.list_count += 1
         self._parts.metrics.set("requests_followed", 1, kind=self.kind.value)
-        if self._is_reported:
+        if self._has_logged_error:
             self._events.emit("requests.heard_again", kind=self.kind.value)
-        self._is_reported = False
+        self._has_logged_error = False
         self._on_change()
         resync_at = self._clock.monotonic() + self._parts.section.resync.total_seconds()
         version = listing.version
         while not self.is_stopping and (started_at := self._clock.monotonic()) < resync_at:
             version = self._watch(version, max(1, min(_WATCH_SECONDS, round(resync_at - started_at))))
             # Avoid a busy loop if a proxy closes every watch immediately.
-            self.pause(max(0.0, _SHORTEST_WATCH_SECONDS - (self._clock.monotonic() - started_at)))
+            self.pause(max(0.0, _MIN_WATCH_SECONDS - (self._clock.monotonic() - started_at)))
 
     def _follow(self) -> float | None:
         try:
             self.list_and_watch()
         except HistoryExpired:
-            return _SHORTEST_WATCH_SECONDS
+            return _MIN_WATCH_SECONDS
         return None
 
     def _watch(self, version: str, seconds: int) -> str:
         with self._api.watch(self.kind, since=version, seconds=seconds) as watch:
             with self._lock:
-                self._open = watch
+                self._current_watch = watch
             try:
                 if self.is_stopping:  # the stop was requested before the watch was registered
                     return version
@@ -170,25 +172,25 @@ class RequestWatch(Loop):
                         self._apply(change.request, is_deleted=change.is_deleted)
             finally:
                 with self._lock:
-                    self._open = None
+                    self._current_watch = None
         return version
 
-    def _apply(self, request: Request, *, is_deleted: bool) -> None:
+    def _apply(self, request: RequestResource, *, is_deleted: bool) -> None:
         with self._lock:
             if is_deleted:
-                self._known.pop(request.uid, None)
+                self._cache.pop(request.uid, None)
             else:
-                self._known[request.uid] = request
+                self._cache[request.uid] = request
         self._on_change()
 
-    def _report(self, error: Exception) -> None:
+    def _handle_error(self, error: Exception) -> None:
         """Count a failed list or watch, and log it once per outage."""
-        wrapped = as_ours(error)
+        wrapped = wrap_error(error)
         self._parts.metrics.set("requests_followed", 0, kind=self.kind.value)
         self._parts.metrics.add("kubernetes_call_failures", code=wrapped.code)
-        if not self._is_reported:
+        if not self._has_logged_error:
             self._events.emit("requests.unheard", level="warning", kind=self.kind.value, **error_fields(wrapped))
-        self._is_reported = True
+        self._has_logged_error = True
 
 
 class SnapshotMirror:
@@ -197,43 +199,41 @@ class SnapshotMirror:
     `mark_dirty` is thread-safe. `sync` must be called from a single thread.
     """
 
-    def __init__(self, parts: RequestParts) -> None:
+    def __init__(self, parts: RequestDependencies) -> None:
         self._parts = parts
         self._api = parts.api
         self._lock = Lock()
-        self._marked = set(parts.controllers)
+        self._dirty = set(parts.controllers)
 
-    def mark(self, *clusters: str) -> None:
+    def mark_dirty(self, *clusters: str) -> None:
         """Mark the given clusters for synchronization, or all clusters if none are given."""
         with self._lock:
-            self._marked.update(clusters or self._parts.controllers)
+            self._dirty.update(clusters or self._parts.controllers)
 
-    def show(self, seen: Sequence[Request]) -> None:
+    def sync(self, resources: Sequence[RequestResource]) -> None:
         """Synchronize the resources of all dirty clusters.
 
         A cluster stays dirty if its update fails. Raises ApiUnreachable if the API does not respond.
         """
         with self._lock:
-            dirty = sorted(self._marked)
+            dirty = sorted(self._dirty)
         for cluster in dirty:
             with self._lock:
-                self._marked.discard(cluster)
+                self._dirty.discard(cluster)
             try:
-                self._show(cluster, seen)
+                self._sync_cluster(cluster, resources)
             except KubernetesError as error:
-                self.mark(cluster)
+                self.mark_dirty(cluster)
                 self._parts.metrics.add("kubernetes_call_failures", code=error.code)
                 if isinstance(error, ApiUnreachable):
                     raise
 
-    def _show(self, cluster: str, resources: Sequence[Request]) -> None:
+    def _sync_cluster(self, cluster: str, resources: Sequence[RequestResource]) -> None:
         state = self._parts.board.of(cluster)
         now = self._parts.context.clock.now()
-        if state.catalogue is None:
+        if state.catalog is None:
             return
-        changes = plan_records(
-            state.catalogue, resources, store=state.store, limit=self._parts.section.records, now=now
-        )
+        changes = plan_records(state.catalog, resources, store=state.store, limit=self._parts.section.records, now=now)
         if changes == RecordChanges():
             return
         with self._parts.leadership.work(cluster) as term:
@@ -243,71 +243,71 @@ class SnapshotMirror:
                 with suppress(ResourceMissing, ResourceConflict):
                     self._api.delete(record)
             for request, snapshot in changes.to_refresh:
-                status = snapshot_completed(
-                    request, snapshot, store=state.store, at=request.finished_at or now, catalogue=state.catalogue
+                status = snapshot_completed_status(
+                    request, snapshot, store=state.store, at=request.finished_at or now, catalog=state.catalog
                 )
                 with suppress(ResourceMissing, ResourceConflict):
                     self._api.update_status(request, status)
             for snapshot in changes.to_put:
-                status = recorded(snapshot, store=state.store, catalogue=state.catalogue)
+                status = snapshot_record_status(snapshot, store=state.store, catalog=state.catalog)
                 self._api.put_record(cluster, str(snapshot.id), status)
 
 
-class RequestRuns:
+class RequestRunner:
     """Runs requests in a thread pool and writes their results. This class is thread-safe.
 
     `on_finished` is called after a claimed request finishes, and must not block.
     """
 
-    def __init__(self, parts: RequestParts, *, on_end: Callable[[], None]) -> None:
+    def __init__(self, parts: RequestDependencies, *, on_finished: Callable[[], None]) -> None:
         self._parts = parts
         self._api = parts.api
-        self._on_end = on_end
+        self._on_finished = on_finished
         self._clock = parts.context.clock
         self._events = parts.context.events
         self._lock = Lock()
-        self._held: set[str] = set()
-        self._unreported: dict[str, tuple[Request, RequestStatus]] = {}
-        self._reported: dict[str, str] = {}  # the last logged error code by request UID
+        self._active_uids: set[str] = set()
+        self._pending_results: dict[str, tuple[RequestResource, RequestStatus]] = {}
+        self._logged_errors: dict[str, str] = {}  # the last logged error code by request UID
         self._pool = ThreadPoolExecutor(parts.workers, thread_name_prefix="requests")
 
-    def held(self) -> frozenset[str]:
+    def active_uids(self) -> frozenset[str]:
         """Return the UIDs of the requests that are queued, running or waiting for their result to be written."""
         with self._lock:
-            return frozenset(self._held)
+            return frozenset(self._active_uids)
 
-    def begin(self, request: Request) -> None:
+    def submit(self, request: RequestResource) -> None:
         """Submit a request to the thread pool. Do nothing after `stop`."""
         with self._lock:
-            self._held.add(request.uid)
+            self._active_uids.add(request.uid)
         try:
-            self._pool.submit(self._work, request)
+            self._pool.submit(self._process, request)
         except RuntimeError:  # the process is stopping
             self._release(request)
 
     def stop(self) -> None:
         """Drop queued requests, wait for running requests to finish or be canceled, and write their results."""
         self._pool.shutdown(wait=True, cancel_futures=True)
-        self.report()
+        self.flush_results()
 
-    def report(self, *, only: str | None = None) -> None:
+    def flush_results(self, *, only: str | None = None) -> None:
         """Write the pending results, and keep any that fail for the next call."""
         with self._lock:
-            uids = [uid for uid in self._unreported if only in (None, uid)]
-            pending = [self._unreported.pop(uid) for uid in uids]
+            uids = [uid for uid in self._pending_results if only in (None, uid)]
+            pending = [self._pending_results.pop(uid) for uid in uids]
         for claimed, status in pending:
             try:
                 self._write(claimed, status)
             except Exception as error:  # noqa: BLE001 - the result must not be lost
                 with self._lock:
-                    self._unreported[claimed.uid] = claimed, status
-                self.failed(claimed, as_ours(error))
+                    self._pending_results[claimed.uid] = claimed, status
+                self.record_error(claimed, wrap_error(error))
                 continue
             self._release(claimed)
             self._parts.metrics.add("requests_unreported", -1)
             self._count(claimed, status)
 
-    def answer(self, request: Request, status: RequestStatus) -> None:
+    def write_unclaimed_status(self, request: RequestResource, status: RequestStatus) -> None:
         """Write the status of a request that this process has not claimed.
 
         Does nothing if the resource was modified or deleted. Raises KubernetesError for other failures.
@@ -316,85 +316,85 @@ class RequestRuns:
             self._announce(self._api.update_status(request, status), status)
             self._count(request, status)
 
-    def failed(self, request: Request, error: EtcdDrError) -> None:
+    def record_error(self, request: RequestResource, error: EtcdDrError) -> None:
         """Count an error that delays a request, and log it unless it repeats the previous error."""
         self._parts.metrics.add("kubernetes_call_failures", code=error.code)
         with self._lock:
-            is_new_error = self._reported.get(request.uid) != error.code
-            self._reported[request.uid] = error.code
+            is_new_error = self._logged_errors.get(request.uid) != error.code
+            self._logged_errors[request.uid] = error.code
         if is_new_error:
-            self._events.emit("request.waits", level="warning", **_place(request), **error_fields(error))
+            self._events.emit("request.waits", level="warning", **_log_fields(request), **error_fields(error))
 
-    def _work(self, request: Request) -> None:
+    def _process(self, request: RequestResource) -> None:
         claimed = None
         try:
             with self._parts.leadership.work(request.cluster) as term:
                 claimed = self._claim(request) if term is not None else None
                 if claimed is not None and term is not None:
-                    status = self._carry_out(term, claimed)
+                    status = self._run_catching_errors(term, claimed)
                     with self._lock:
-                        self._unreported[claimed.uid] = claimed, status
+                        self._pending_results[claimed.uid] = claimed, status
                     self._parts.metrics.add("requests_unreported")
-                    self.report(only=claimed.uid)
+                    self.flush_results(only=claimed.uid)
         except Exception as error:  # noqa: BLE001 - the request must be released after any error
-            self.failed(request, as_ours(error))
+            self.record_error(request, wrap_error(error))
         if claimed is not None:
-            self._on_end()
+            self._on_finished()
         else:
             self._release(request)
 
-    def _claim(self, request: Request) -> Request | None:
+    def _claim(self, request: RequestResource) -> RequestResource | None:
         """Claim a request and return the updated resource, or None if it was modified or deleted.
 
         Raises KubernetesError for other failures.
         """
         holder = self._parts.holder
         try:
-            claimed = self._api.update_status(request, running(claimed_by=holder, at=self._clock.now()))
+            claimed = self._api.update_status(request, running_status(claimed_by=holder, at=self._clock.now()))
         except (ResourceConflict, ResourceMissing):
             return None
         self._create_event(claimed, RequestPhase.RUNNING, "Started", f"started by {holder}")
         return claimed
 
-    def _carry_out(self, term: Term, claimed: Request) -> RequestStatus:
+    def _run_catching_errors(self, term: Term, claimed: RequestResource) -> RequestStatus:
         """Run a claimed request and return its new status. Errors are converted to a status."""
         try:
             return self._run(term, claimed)
         except Cancelled as stopped:
-            return given_back(message=f"the operator was stopped ({stopped.message}); the request will be retried")
+            return released_status(message=f"the operator was stopped ({stopped.message}); the request will be retried")
         except Exception as error:  # noqa: BLE001 - every error is reported in the status
-            return failed(claimed, Failure.of(as_ours(error)), at=self._clock.now())
+            return failed_status(claimed, Failure.of(wrap_error(error)), at=self._clock.now())
 
-    def _run(self, term: Term, claimed: Request) -> RequestStatus:
+    def _run(self, term: Term, claimed: RequestResource) -> RequestStatus:
         controller = self._parts.controllers[claimed.cluster]
         requester = f"{claimed.kind} {claimed.name}"
         labels = {"request": claimed.name, UID_LABEL: claimed.uid}
         if claimed.note:
             labels["note"] = claimed.note
-        origin = Occasion(by=requester, labels=labels)
+        origin = SnapshotRunOrigin(by=requester, labels=labels)
         if claimed.kind is RequestKind.DRILL:
             outcome = controller.drill_now(term, origin, selector=claimed.selector)
-            return drill_completed(
+            return drill_completed_status(
                 claimed,
                 outcome.snapshot,
-                proof=outcome.proof,
+                verification=outcome.verification,
                 record=outcome.record,
                 checks=outcome.checks,
                 at=self._clock.now(),
-                not_recorded=outcome.not_recorded,
+                not_recorded=outcome.store_error_message,
             )
         pin_reason = (claimed.note or f"requested by {requester}") if claimed.wants_pin else None
         snapshot = controller.save_now(term, origin, pin_reason=pin_reason)
         store = self._parts.board.of(claimed.cluster).store
-        return snapshot_completed(claimed, snapshot, store=store, at=self._clock.now())
+        return snapshot_completed_status(claimed, snapshot, store=store, at=self._clock.now())
 
-    def _write(self, claimed: Request, status: RequestStatus) -> None:
+    def _write(self, claimed: RequestResource, status: RequestStatus) -> None:
         """Write the result of a claimed request, unless the request was deleted or another process has claimed it.
 
         Raises KubernetesError if the write must be retried later.
         """
         current = claimed
-        for _ in range(_REPORT_TRIES):
+        for _ in range(_MAX_WRITE_ATTEMPTS):
             try:
                 self._announce(self._api.update_status(current, status), status)
             except ResourceMissing:
@@ -409,14 +409,14 @@ class RequestRuns:
             "cannot update the status: another client keeps modifying the resource", subject=claimed.name
         )
 
-    def _count(self, request: Request, status: RequestStatus) -> None:
+    def _count(self, request: RequestResource, status: RequestStatus) -> None:
         with self._lock:
-            self._reported.pop(request.uid, None)
+            self._logged_errors.pop(request.uid, None)
         cluster = request.cluster if request.cluster in self._parts.controllers else ""
         labels = {"cluster": cluster, "kind": request.kind.value, "phase": status.phase.value}
         self._parts.metrics.add("requests_answered", **labels)
 
-    def _announce(self, request: Request, status: RequestStatus) -> None:
+    def _announce(self, request: RequestResource, status: RequestStatus) -> None:
         failure = status.failure
         messages = [
             condition.message for condition in status.conditions if condition.name not in ("Accepted", "Failed")
@@ -426,14 +426,14 @@ class RequestRuns:
         self._events.emit(
             "request.answered",
             level="warning" if failure else "info",
-            **_place(request),
+            **_log_fields(request),
             phase=status.phase.value,
-            snapshot_id=status.answer.snapshot_id if status.answer else None,
+            snapshot_id=status.result.snapshot_id if status.result else None,
             error_code=failure.code if failure else None,
             error=failure.message if failure else None,
         )
 
-    def _create_event(self, request: Request, phase: RequestPhase, reason: str, message: str) -> None:
+    def _create_event(self, request: RequestResource, phase: RequestPhase, reason: str, message: str) -> None:
         """Create a Kubernetes event. A failure is logged and does not affect the request."""
         is_warning = phase in (RequestPhase.FAILED, RequestPhase.REFUSED)
         try:
@@ -442,26 +442,28 @@ class RequestRuns:
             )
         except KubernetesError as error:
             self._events.emit(
-                "request.word_lost", level="warning", **_place(request), error_code=error.code, error=str(error)
+                "request.word_lost", level="warning", **_log_fields(request), error_code=error.code, error=str(error)
             )
 
-    def _release(self, request: Request) -> None:
+    def _release(self, request: RequestResource) -> None:
         with self._lock:
-            self._held.discard(request.uid)
+            self._active_uids.discard(request.uid)
 
 
-def _place(request: Request) -> dict[str, str]:
+def _log_fields(request: RequestResource) -> dict[str, str]:
     return {"cluster": request.cluster, "request": f"{request.kind}/{request.name}"}
 
 
 class RequestController:
     """Reconciles EtcdSnapshot and EtcdDrill resources in background threads."""
 
-    def __init__(self, parts: RequestParts) -> None:
+    def __init__(self, parts: RequestDependencies) -> None:
         self._parts = parts
         self._clock = parts.context.clock
-        self._loop = Loop("requests", self.look, every=_LOOK_EVERY_SECONDS, failed=self._failed)
-        self._runs = RequestRuns(parts, on_end=self._loop.wake)
+        self._loop = BackgroundLoop(
+            "requests", self.reconcile, interval=_RECONCILE_INTERVAL_SECONDS, on_error=self._handle_error
+        )
+        self._runner = RequestRunner(parts, on_finished=self._loop.wake)
         self._mirror = SnapshotMirror(parts)
         section = parts.section
         kinds: tuple[RequestKind, ...] = ()
@@ -470,11 +472,11 @@ class RequestController:
         elif section.records:
             kinds = (RequestKind.SNAPSHOT,)
         self.watches = {kind: RequestWatch(kind, parts, on_change=self._on_change) for kind in kinds}
-        self._threads: list[Loop] = [*self.watches.values(), self._loop]
+        self._threads: list[BackgroundLoop] = [*self.watches.values(), self._loop]
         if section.requests:
             for cluster, kind in product(parts.controllers, _KINDS):
-                parts.metrics.begin(cluster=cluster, kind=kind.value)
-        parts.board.on_change(self._on_board)
+                parts.metrics.initialize(cluster=cluster, kind=kind.value)
+        parts.board.on_change(self._on_state_change)
 
     def start(self) -> None:
         for thread in self._threads:
@@ -483,61 +485,61 @@ class RequestController:
     def stop(self) -> None:
         """Stop the threads and wait for running requests."""
         for thread in self._threads:
-            thread.ask_to_stop()
-        self._runs.stop()
+            thread.request_stop()
+        self._runner.stop()
         for thread in self._threads:
             thread.stop()
 
-    def look(self) -> None:
+    def reconcile(self) -> None:
         """Reconcile all cached resources once. Expected errors are counted instead of raised."""
         try:
-            self._runs.report()
+            self._runner.flush_results()
             if self._parts.section.requests:
                 for watch in self.watches.values():
-                    for request in watch.known():
-                        self._act(request)
+                    for request in watch.resources():
+                        self._reconcile_request(request)
             snapshots = self.watches.get(RequestKind.SNAPSHOT)
-            if snapshots is not None and snapshots.lists:
-                self._mirror.show(snapshots.known())
+            if snapshots is not None and snapshots.list_count:
+                self._mirror.sync(snapshots.resources())
         except ApiUnreachable as error:
             self._parts.metrics.add("kubernetes_call_failures", code=error.code)
 
-    def _failed(self, error: Exception) -> None:
-        self._parts.metrics.add("kubernetes_call_failures", code=as_ours(error).code)
+    def _handle_error(self, error: Exception) -> None:
+        self._parts.metrics.add("kubernetes_call_failures", code=wrap_error(error).code)
         log_failure(self._parts.context.events, "requests.failed", error)
 
     def _on_change(self) -> None:
-        self._mirror.mark()
+        self._mirror.mark_dirty()
         self._loop.wake()
 
-    def _on_board(self, before: ClusterState, after: ClusterState) -> None:
-        if before.catalogue is not after.catalogue:
-            self._mirror.mark(after.cluster)
+    def _on_state_change(self, before: ClusterState, after: ClusterState) -> None:
+        if before.catalog is not after.catalog:
+            self._mirror.mark_dirty(after.cluster)
             self._loop.wake()
 
-    def _act(self, request: Request) -> None:
-        decision = decide(
+    def _reconcile_request(self, request: RequestResource) -> None:
+        decision = decide_request_action(
             request,
             now=self._clock.now(),
             clusters=self._parts.controllers,
             me=self._parts.holder,
-            held=self._runs.held(),
+            active_uids=self._runner.active_uids(),
             ttl=self._parts.section.ttl,
         )
         try:
             if decision.action is RequestAction.REFUSE:
-                status = refused(reason=decision.reason, message=decision.message, at=self._clock.now())
-                self._runs.answer(request, status)
+                status = rejected_status(reason=decision.reason, message=decision.message, at=self._clock.now())
+                self._runner.write_unclaimed_status(request, status)
             elif decision.action is RequestAction.RUN:
-                self._runs.begin(request)
+                self._runner.submit(request)
             elif decision.action is not RequestAction.LEAVE:
                 self._finish(request, decision.action)
         except ApiUnreachable:
             raise
         except EtcdDrError as error:
-            self._runs.failed(request, error)  # retry later, since only the store may have the outcome
+            self._runner.record_error(request, error)  # retry later, since only the store may have the outcome
 
-    def _finish(self, request: Request, action: RequestAction) -> None:
+    def _finish(self, request: RequestResource, action: RequestAction) -> None:
         """Delete an expired request, or determine the outcome of a request whose process has exited.
 
         This requires leadership, except that any replica may delete a request for an unknown cluster.
@@ -549,16 +551,16 @@ class RequestController:
                 with suppress(ResourceConflict, ResourceMissing):
                     self._parts.api.delete(request)
             elif may_act and controller is not None:
-                stored = controller.find_labelled(UID_LABEL, request.uid)
+                stored = controller.find_by_label(UID_LABEL, request.uid)
                 now = self._clock.now()
-                status = failed(request, INTERRUPTED, at=now)
+                status = failed_status(request, INTERRUPTED, at=now)
                 if stored is not None and request.kind is RequestKind.SNAPSHOT:
                     store = self._parts.board.of(request.cluster).store
-                    status = snapshot_completed(request, stored, store=store, at=now)
-                self._runs.answer(request, status)
+                    status = snapshot_completed_status(request, stored, store=store, at=now)
+                self._runner.write_unclaimed_status(request, status)
 
 
-def make_request_parts(
+def make_request_dependencies(
     config: Config,
     context: Context,
     *,
@@ -566,7 +568,7 @@ def make_request_parts(
     board: StatusBoard,
     leadership: Leadership,
     registry: CollectorRegistry,
-) -> RequestParts | None:
+) -> RequestDependencies | None:
     """Create the controllers' dependencies, or return None if custom resources are disabled.
 
     This function does not call the Kubernetes API. Raises ConfigError if the Kubernetes settings are invalid.
@@ -578,7 +580,7 @@ def make_request_parts(
     api = open_request_api(
         context, holder=holder, kubeconfig=section.kubeconfig, kube_context=section.context, namespace=section.namespace
     )
-    return RequestParts(
+    return RequestDependencies(
         section=section,
         api=api,
         context=context,

@@ -24,10 +24,10 @@ from etcd_dr.domain.snapshots.schedule import CronSchedule
 from etcd_dr.operator.logs import log_failure
 from etcd_dr.ports.context import Clock, EventSink
 
-_NOTICED_SECONDS = 1.0  # smaller clock corrections barely delay a job
-_ONE_INSTANT_SECONDS = 0.1
-_AFTER_ERROR_SECONDS = 5.0
-_LONGEST_WAIT_SECONDS = 2.0  # a backward clock jump could otherwise cause a very long wait
+_MIN_CLOCK_JUMP_SECONDS = 1.0  # smaller clock corrections barely delay a job
+_MAX_CLOCK_READ_SECONDS = 0.1
+_ERROR_RETRY_SECONDS = 5.0
+_MAX_WAIT_SECONDS = 2.0  # a backward clock jump could otherwise cause a very long wait
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -42,7 +42,7 @@ class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 
         super().__init__(**options)
         self._clock = clock
         self._events = events
-        self._ahead_seconds = self._wall_ahead_of_steady()
+        self._clock_offset_seconds = self._measure_clock_offset()
 
     @property
     def is_alive(self) -> bool:
@@ -59,26 +59,26 @@ class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 
 
     def _process_jobs(self) -> float | None:
         try:
-            self._follow_clock()
+            self._adjust_for_clock_jump()
             wait_seconds: float | None = super()._process_jobs()
         except Exception as error:  # noqa: BLE001 - the scheduler thread must survive any error
             if self.running:  # errors are expected during shutdown
                 log_failure(self._events, "scheduler.failed", error)
-            return _AFTER_ERROR_SECONDS
-        return None if wait_seconds is None else min(wait_seconds, _LONGEST_WAIT_SECONDS)
+            return _ERROR_RETRY_SECONDS
+        return None if wait_seconds is None else min(wait_seconds, _MAX_WAIT_SECONDS)
 
-    def _follow_clock(self) -> None:
+    def _adjust_for_clock_jump(self) -> None:
         """If the wall clock has moved backward, move the next run time of every job back by the same amount."""
-        previous_offset = self._ahead_seconds
-        self._ahead_seconds = self._wall_ahead_of_steady()
-        back_seconds = previous_offset - self._ahead_seconds
-        if back_seconds < _NOTICED_SECONDS:
+        previous_offset = self._clock_offset_seconds
+        self._clock_offset_seconds = self._measure_clock_offset()
+        back_seconds = previous_offset - self._clock_offset_seconds
+        if back_seconds < _MIN_CLOCK_JUMP_SECONDS:
             return
         self._events.emit("clock.set_back", level="warning", seconds=round(back_seconds))
         for job in self.get_jobs():
             job.modify(next_run_time=job.next_run_time - timedelta(seconds=back_seconds))
 
-    def _wall_ahead_of_steady(self) -> float:
+    def _measure_clock_offset(self) -> float:
         """Return the offset of the wall clock from the monotonic clock, in seconds.
 
         The measurement is repeated if the thread was paused between the two reads, since that would resemble a clock
@@ -87,7 +87,7 @@ class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 
         while True:
             started_at = self._clock.monotonic()
             offset_seconds = self._clock.now().timestamp() - started_at
-            if self._clock.monotonic() - started_at < _ONE_INSTANT_SECONDS:
+            if self._clock.monotonic() - started_at < _MAX_CLOCK_READ_SECONDS:
                 return offset_seconds
 
 
@@ -111,7 +111,7 @@ class CronSlotTrigger(BaseTrigger):  # type: ignore[misc]  # APScheduler 3 has n
         return f"cron[{self.schedule.fields} {self.schedule.time_zone}]"
 
 
-class SteadyTrigger(BaseTrigger):  # type: ignore[misc]  # APScheduler 3 has no type hints
+class StaggeredTrigger(BaseTrigger):  # type: ignore[misc]  # APScheduler 3 has no type hints
     """Fires once per period, at a fixed offset derived from the job name so that jobs are spread evenly."""
 
     __slots__ = ("period", "phase")

@@ -19,67 +19,67 @@ from threading import Lock, RLock
 from typing import Any, Literal
 
 from etcd_dr.domain.changes.change_log import PreviousSegment, usable_bases
-from etcd_dr.domain.changes.recording import Gap, RecordedEnd, RecordingState
+from etcd_dr.domain.changes.recording import RecordedEnd, RecordingGap, RecordingState
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import Cancelled, Failure, RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.operator.jobs import Loop
-from etcd_dr.operator.logs import as_ours, log_failure
+from etcd_dr.operator.jobs import BackgroundLoop
+from etcd_dr.operator.logs import log_failure, wrap_error
 from etcd_dr.operator.scope import ClusterScope
-from etcd_dr.operator.snapshots import Occasion, SnapshotRuns
+from etcd_dr.operator.snapshots import SnapshotRunner, SnapshotRunOrigin
 from etcd_dr.ports.operator import Term
-from etcd_dr.workflows.changes.read import UNUSABLE, read_log_to_go_on
-from etcd_dr.workflows.changes.record import find_recorded_end
-from etcd_dr.workflows.changes.store import Recorded, StretchWriter
+from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, read_resumable_log
+from etcd_dr.workflows.changes.record import find_resume_point
+from etcd_dr.workflows.changes.store import RecordedBatch, RecordingWriter
 
-Side = Literal["reading", "storing"]
+RecordingSide = Literal["reading", "storing"]
 
 _STORE_EVERY_SECONDS = 1.0
-_LONGEST_PAUSE_SECONDS = 10.0
+_MAX_BACKOFF_SECONDS = 10.0
 _STOP_SECONDS = 3.0
-_JUST_BEFORE = timedelta(seconds=3)
-_BETWEEN_LOOKS_SECONDS = 5.0
+_BASE_TIME_TOLERANCE = timedelta(seconds=3)
+_BASE_SEARCH_INTERVAL_SECONDS = 5.0
 """Searches for a base snapshot are rate-limited, because each one lists all snapshots and the change log."""
-_LEAST_BETWEEN_SNAPSHOTS_SECONDS = 60.0
-_SHORTEST_SNAPSHOT_PAUSE_SECONDS = 5.0
-_LONGEST_SNAPSHOT_PAUSE_SECONDS = 900.0
+_MIN_SNAPSHOT_INTERVAL_SECONDS = 60.0
+_MIN_SNAPSHOT_BACKOFF_SECONDS = 5.0
+_MAX_SNAPSHOT_BACKOFF_SECONDS = 900.0
 
 
-class SegmentStorer(Loop):
+class SegmentUploader(BackgroundLoop):
     """The background thread that uploads buffered changes.
 
     Changes that are still buffered when the thread stops are read from etcd again by the next recording.
     """
 
-    def __init__(self, scope: ClusterScope, runs: SnapshotRuns, status: RecordingStatus) -> None:
+    def __init__(self, scope: ClusterScope, runs: SnapshotRunner, status: RecordingStatus) -> None:
         self._scope = scope
         self._runs = runs
         self._status = status
         self._lock = Lock()
-        self._writers: deque[StretchWriter] = deque()
+        self._writers: deque[RecordingWriter] = deque()
         super().__init__(
             f"segments-{scope.cluster}",
             self._store,
-            every=_STORE_EVERY_SECONDS,
-            longest=_LONGEST_PAUSE_SECONDS,
-            failed=partial(status.failed, side="storing"),
-            last=self._end,
-            ends_within=_STOP_SECONDS,  # do not wait for an unresponsive store
+            interval=_STORE_EVERY_SECONDS,
+            max_backoff=_MAX_BACKOFF_SECONDS,
+            on_error=partial(status.report_failure, side="storing"),
+            on_stop=self._flush_and_close,
+            stop_timeout=_STOP_SECONDS,  # do not wait for an unresponsive store
         )
-        self._snapshot_at = -inf
-        self._snapshot_pause = _SHORTEST_SNAPSHOT_PAUSE_SECONDS
-        self._look_at = -inf
+        self._next_snapshot_at = -inf
+        self._snapshot_backoff = _MIN_SNAPSHOT_BACKOFF_SECONDS
+        self._next_search_at = -inf
 
     @property
     def waiting_bytes(self) -> int:
         """The size of the buffered changes that have not been uploaded yet."""
         with self._lock:
-            return sum(writer.waiting_bytes for writer in self._writers)
+            return sum(writer.pending_bytes for writer in self._writers)
 
-    def add(self, writer: StretchWriter) -> None:
+    def add(self, writer: RecordingWriter) -> None:
         """Append a writer to the upload queue."""
         with self._lock:
             self._writers.append(writer)
@@ -89,7 +89,7 @@ class SegmentStorer(Loop):
             if term is not None:
                 self._store_all(term, is_last=is_last)
 
-    def _end(self) -> None:
+    def _flush_and_close(self) -> None:
         try:
             if self._status.state.failure is None:
                 self._store(is_last=True)
@@ -104,8 +104,8 @@ class SegmentStorer(Loop):
         """Upload all buffered changes. At shutdown, `is_last` is set and slow steps are skipped."""
         while self._writers:
             writer = self._writers[0]
-            if writer.stretch is None and writer.first is not None and not is_last:
-                self._find_base(writer, writer.first, term)
+            if writer.base_snapshot_id is None and writer.first_batch is not None and not is_last:
+                self._find_base(writer, writer.first_batch, term)
             self._store_from(writer, term, is_last=is_last)
             if not writer.is_done:
                 return
@@ -113,46 +113,50 @@ class SegmentStorer(Loop):
                 self._writers.popleft()
             writer.close()
 
-    def _store_from(self, writer: StretchWriter, term: Term, *, is_last: bool) -> None:
+    def _store_from(self, writer: RecordingWriter, term: Term, *, is_last: bool) -> None:
         scope = self._scope
         status = self._status
         encoder = scope.tools(term.cancellation).encoder
-        store_next = partial(writer.store_next, scope.archive, encoder, grows=not is_last)
+        store_next = partial(writer.store_next, scope.archive, encoder, merge=not is_last)
         while is_last or not term.cancellation.is_cancelled:
-            stored = self._runs.with_room(term, store_next)
+            stored = self._runs.retry_if_store_full(term, store_next)
             if stored is None:
                 break
             covered_until = status.state.covered_until
             if scope.digests is not None and covered_until is not None and stored.changes:
-                scope.digests.stored(covered_until, at=scope.now())
-            status.works(side="storing")
-            status.update(covered_until=stored.facts.until, revision=stored.facts.last)
+                scope.digests.record_upload(covered_until, at=scope.now())
+            status.report_success(side="storing")
+            status.update(covered_until=stored.metadata.until, revision=stored.metadata.last)
             scope.count("changes_recorded", stored.changes)
             scope.count("changes_stored_bytes", stored.segment.size_bytes)
 
-    def _find_base(self, writer: StretchWriter, first: Recorded, term: Term) -> None:
+    def _find_base(self, writer: RecordingWriter, first: RecordedBatch, term: Term) -> None:
         """Attach a recording to the stored log or to a base snapshot, taking a snapshot if necessary.
 
         Errors from reading the store or taking the snapshot propagate.
         """
         scope = self._scope
         now = self._scope.context.clock.monotonic
-        if now() < self._look_at:
+        if now() < self._next_search_at:
             return
-        self._look_at = now() + _BETWEEN_LOOKS_SECONDS
+        self._next_search_at = now() + _BASE_SEARCH_INTERVAL_SECONDS
         try:
-            stored_log = read_log_to_go_on(scope.archive)
-            log_end = find_recorded_end(scope.archive, stored_log)
-        except UNUSABLE:
+            stored_log = read_resumable_log(scope.archive)
+            log_end = find_resume_point(scope.archive, stored_log)
+        except UNUSABLE_SEGMENT_ERRORS:
             log_end = None  # already reported when the recording started
-        if log_end is not None and _goes_on(log_end.end, first, last=writer.last):
-            self._begin(
-                writer, log_end.stretch, until=log_end.until, revision=log_end.end.revision, previous=log_end.previous
+        if log_end is not None and _continues_log(log_end.end, first, last=writer.last_revision):
+            self._attach(
+                writer,
+                log_end.base_snapshot_id,
+                until=log_end.until,
+                revision=log_end.end.revision,
+                previous=log_end.previous,
             )
             return
-        base = self._snapshot_behind(first)
+        base = self._find_base_snapshot(first)
         if base is None and self._take_snapshot(term):
-            base = self._snapshot_behind(first)
+            base = self._find_base_snapshot(first)
             if base is None:
                 raise RevisionUnavailable(
                     "cannot start recording changes from the new snapshot",
@@ -165,11 +169,11 @@ class SegmentStorer(Loop):
                 )
         if base is None:
             return  # a snapshot that is in progress may become the base
-        if writer.is_ended and revision_of(base) > writer.last:
+        if writer.is_finished and revision_of(base) > writer.last_revision:
             writer.close()  # the recording stopped before the snapshot, so it is useless
             return
-        self._begin(writer, base.id, until=base.taken_at, revision=revision_of(base))
-        self._status.end_gap(base.taken_at)
+        self._attach(writer, base.id, until=base.taken_at, revision=revision_of(base))
+        self._status.close_gap(base.taken_at)
 
     def _take_snapshot(self, term: Term) -> bool:
         """Try to take a base snapshot, and return False if one is in progress or the backoff has not elapsed.
@@ -177,22 +181,22 @@ class SegmentStorer(Loop):
         Each snapshot reads the entire database, so attempts back off exponentially until a usable base exists.
         """
         now = self._scope.context.clock.monotonic
-        if now() < self._snapshot_at:
+        if now() < self._next_snapshot_at:
             return False
         is_busy = False
         min_delay = 0.0
         try:
-            is_busy = not self._runs.take_now(term, Occasion("changes"))
-            min_delay = _LEAST_BETWEEN_SNAPSHOTS_SECONDS
+            is_busy = not self._runs.take_now(term, SnapshotRunOrigin("changes"))
+            min_delay = _MIN_SNAPSHOT_INTERVAL_SECONDS
         finally:
             if not is_busy:
-                self._snapshot_at = now() + max(self._snapshot_pause, min_delay)
-                self._snapshot_pause = min(2 * self._snapshot_pause, _LONGEST_SNAPSHOT_PAUSE_SECONDS)
+                self._next_snapshot_at = now() + max(self._snapshot_backoff, min_delay)
+                self._snapshot_backoff = min(2 * self._snapshot_backoff, _MAX_SNAPSHOT_BACKOFF_SECONDS)
         return not is_busy
 
-    def _begin(
+    def _attach(
         self,
-        writer: StretchWriter,
+        writer: RecordingWriter,
         base_id: SnapshotId,
         *,
         until: datetime,
@@ -200,22 +204,22 @@ class SegmentStorer(Loop):
         previous: PreviousSegment | None = None,
     ) -> None:
         """Attach the writer to a base snapshot. `until` and `revision` give the position that is already stored."""
-        writer.begin(base_id, previous=previous)
-        self._look_at = -inf
-        self._snapshot_at = -inf
-        self._snapshot_pause = _SHORTEST_SNAPSHOT_PAUSE_SECONDS
+        writer.set_base(base_id, previous=previous)
+        self._next_search_at = -inf
+        self._next_snapshot_at = -inf
+        self._snapshot_backoff = _MIN_SNAPSHOT_BACKOFF_SECONDS
         if self._scope.digests is not None:
-            self._scope.digests.begin(base_id, after=writer.last)
-        self._status.update(stretch=base_id, covered_until=until, revision=revision)
+            self._scope.digests.reset(base_id, after=writer.last_revision)
+        self._status.update(recording_id=base_id, covered_until=until, revision=revision)
 
-    def _snapshot_behind(self, first: Recorded) -> Snapshot | None:
+    def _find_base_snapshot(self, first: RecordedBatch) -> Snapshot | None:
         """Return the earliest snapshot that can serve as the base of a recording, or None.
 
         The snapshot must have been taken after the recording started, so that both share the same history. A few
         seconds of tolerance allow for the scheduled snapshot that the operator takes at startup.
         """
-        since = first.since - _JUST_BEFORE
-        for snapshot in usable_bases(self._scope.read_catalogue()):
+        since = first.since - _BASE_TIME_TOLERANCE
+        for snapshot in usable_bases(self._scope.read_catalog()):
             if (
                 snapshot.taken_at >= since
                 and revision_of(snapshot) >= first.first - 1
@@ -225,7 +229,7 @@ class SegmentStorer(Loop):
         return None
 
 
-def _goes_on(end: RecordedEnd, first: Recorded, *, last: int) -> bool:
+def _continues_log(end: RecordedEnd, first: RecordedBatch, *, last: int) -> bool:
     """Return whether a recording continues the stored log without a gap and belongs to the same history."""
     return (
         end.cluster_id == first.cluster_id
@@ -242,7 +246,7 @@ class RecordingStatus:
         self._scope = scope
         self._lock = RLock()
         self.state = RecordingState()
-        self._failures: dict[Side, Failure] = {}
+        self._failures: dict[RecordingSide, Failure] = {}
 
     def update(self, **changes: Any) -> None:
         """Update fields of the recording state and publish the result."""
@@ -252,7 +256,7 @@ class RecordingStatus:
                 self.state = state
                 self._scope.update(recording=state)
 
-    def hide(self) -> None:
+    def clear(self) -> None:
         """Clear the recording state because this replica is not recording."""
         with self._lock:
             self._failures.clear()
@@ -265,9 +269,9 @@ class RecordingStatus:
     ) -> None:
         self._scope.context.events.emit(event, level=level, **{**self._scope.labels, **fields})
 
-    def failed(self, error: Exception, *, side: Side) -> None:
+    def report_failure(self, error: Exception, *, side: RecordingSide) -> None:
         """Publish a read or upload error, and log it unless it repeats the previous error."""
-        wrapped = as_ours(error)
+        wrapped = wrap_error(error)
         if isinstance(wrapped, Cancelled):
             return
         with self._lock:
@@ -278,22 +282,24 @@ class RecordingStatus:
                 log_failure(self._scope.context.events, "recording.failed", wrapped, level="warning", **labels)
             self.update(failure=self._failures.get("reading") or self._failures[side])
 
-    def works(self, *, side: Side) -> None:
+    def report_success(self, *, side: RecordingSide) -> None:
         """Clear the error of the given side after a successful read or upload."""
         with self._lock:
             if self._failures.pop(side, None) is not None:
                 self.emit("recording.works_again", side=side)
                 self.update(failure=next(iter(self._failures.values()), None))
 
-    def begin_gap(self, since: datetime, reason: str, **evidence: str | int | None) -> None:
+    def open_gap(self, since: datetime, reason: str, **evidence: str | int | None) -> None:
         """Report the start of a gap in the change log, unless a gap is already open."""
         with self._lock:
             gap = self.state.gap
             if gap is None or gap.until is not None:
-                self.update(gap=Gap(since, None, reason))
-                self.emit("recording.gap", level="warning", since=exact_time_document(since), reason=reason, **evidence)
+                self.update(gap=RecordingGap(since, None, reason))
+                self.emit(
+                    "recording.gap", level="warning", since=format_rfc3339_exact(since), reason=reason, **evidence
+                )
 
-    def end_gap(self, at: datetime) -> None:
+    def close_gap(self, at: datetime) -> None:
         """Close the open gap, if any, at the given time."""
         with self._lock:
             gap = self.state.gap
@@ -303,7 +309,7 @@ class RecordingStatus:
                 self.emit(
                     "recording.gap_ended",
                     level="warning",
-                    since=exact_time_document(gap.since),
+                    since=format_rfc3339_exact(gap.since),
                     duration_seconds=(at - gap.since).total_seconds(),
                     reason=gap.reason,
                 )

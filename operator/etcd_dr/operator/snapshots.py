@@ -25,13 +25,13 @@ from pathlib import Path
 from typing import TypeVar
 
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.schedule import CronSchedule, DueRun, drill_is_due, next_run, retry_delay
 from etcd_dr.domain.snapshots.selection import parse_selector, select
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (
     Busy,
     Cancelled,
@@ -42,37 +42,37 @@ from etcd_dr.errors import (
     StoreError,
     StoreFull,
 )
-from etcd_dr.operator.drills import DrillRuns, need_recorded, opens
-from etcd_dr.operator.jobs import held
-from etcd_dr.operator.object_counts import ObjectCount
+from etcd_dr.operator.drills import OperatorDrillRunner, can_read_snapshot, raise_if_not_recorded
+from etcd_dr.operator.jobs import try_lock
+from etcd_dr.operator.object_counts import SnapshotObjectCounter
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.ports.context import raise_if_cancelled
 from etcd_dr.ports.operator import LeadershipMode, Term
 from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, SnapshotHooks
 from etcd_dr.workflows.snapshots.drill import DrillOutcome
-from etcd_dr.workflows.snapshots.retention import RetentionOutcome, add_how_to_make_room, apply_retention
-from etcd_dr.workflows.snapshots.slots import Entered, SlotArbiter, Waiting
+from etcd_dr.workflows.snapshots.retention import RetentionOutcome, add_free_space_hint, apply_retention
+from etcd_dr.workflows.snapshots.slots import BusySlot, ClaimedSlot, SlotArbiter
 from etcd_dr.workflows.snapshots.sweep import sweep_uploads
-from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
+from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 
 TAKEN_BY = "etcd-dr operator"
-_LET_THE_LAST_LEADER_GO_FIRST = timedelta(seconds=15)
-_FAILURES_BEFORE_GIVING_WAY = 3  # another replica may still be able to reach etcd and the store
-_LOOK_UP_SECONDS = 1.0
-_RETENTION_WAITS_SECONDS = 3.0
-_RETENTION_AGAIN = timedelta(minutes=5)
-_UNSEEN_AGAIN = timedelta(minutes=1)
-_BUSY_AGAIN = timedelta(seconds=5)
-_ROOM_AGAIN_SECONDS = 55.0
-_MORE_ROOM_AGAIN_SECONDS = 24 * 3600.0
-_GRACE_WHERE_FULL = timedelta(hours=1)
+_LAST_LEADER_HEAD_START = timedelta(seconds=15)
+_FAILURES_BEFORE_STEP_DOWN = 3  # another replica may still be able to reach etcd and the store
+_CANCELLATION_POLL_SECONDS = 1.0
+_DELETION_LOCK_TIMEOUT_SECONDS = 3.0
+_RETENTION_RETRY_DELAY = timedelta(minutes=5)
+_LISTING_RETRY_DELAY = timedelta(minutes=1)
+_BUSY_RETRY_DELAY = timedelta(seconds=5)
+_CLEANUP_RETRY_SECONDS = 55.0
+_EARLY_RETENTION_RETRY_SECONDS = 24 * 3600.0
+_FULL_STORE_UPLOAD_GRACE = timedelta(hours=1)
 """The shorter grace period for incomplete uploads that applies when the store is full."""
 
-Written = TypeVar("Written")
+_ResultT = TypeVar("_ResultT")
 
 
 @dataclass(frozen=True, slots=True)
-class Occasion:
+class SnapshotRunOrigin:
     """The reason, requester and labels to record in a snapshot's manifest."""
 
     reason: str = "on-demand"
@@ -80,10 +80,10 @@ class Occasion:
     labels: Mapping[str, str] = field(default_factory=dict)
 
 
-_SCHEDULED = Occasion("scheduled")
+_SCHEDULED = SnapshotRunOrigin("scheduled")
 
 
-class SnapshotRuns:
+class SnapshotRunner:
     """Takes the snapshots of one cluster and applies retention. Public methods are thread-safe.
 
     The `before_retention` hook runs after a new snapshot is in the catalog, and can pin snapshots that are still
@@ -92,45 +92,45 @@ class SnapshotRuns:
 
     def __init__(self, scope: ClusterScope) -> None:
         self._scope = scope
-        self._saving = scope.saving
-        self._drills = DrillRuns(scope)
-        self._owes_retention = False
+        self._snapshot_lock = scope.snapshot_lock
+        self._drills = OperatorDrillRunner(scope)
+        self._is_retention_pending = False
         self._own_failures = 0  # the count on the board includes the failures of the previous leader
-        self._drills_next_save = False
+        self._is_drill_pending = False
         self.before_retention: Callable[[Term], SnapshotId | None] = lambda _: None
-        self._makes_room_from = -inf
-        self._gives_up_more_from = -inf
+        self._next_cleanup_at = -inf
+        self._next_early_retention_at = -inf
 
-    def look_at_schedule(self) -> datetime | None:
+    def check_schedule(self) -> datetime | None:
         """Take a snapshot if one is due. Return the time of the next check, or None to wait for the next trigger."""
         schedule = self._scope.schedule
         if schedule is None:
             return None
-        with held(self._saving) as acquired:
+        with try_lock(self._snapshot_lock) as acquired:
             if not acquired:
-                return self._scope.now() + _BUSY_AGAIN
+                return self._scope.now() + _BUSY_RETRY_DELAY
             with self._scope.term(is_urgent=True) as term:
                 if term is None:
-                    self._show_next_run(schedule)
+                    self._publish_next_run(schedule)
                     return None
                 with self._scope.job("snapshot") as job:
                     return self._save_if_due(schedule, term)
-                return self._run_failed(job.error, schedule)
+                return self._record_failure(job.error, schedule)
 
     def update_next_run(self) -> None:
         """On a standby replica, update the time of the next snapshot after the store was read."""
         with self._scope.term(is_urgent=True) as term:
             if term is None and self._scope.schedule is not None:
-                self._show_next_run(self._scope.schedule)
+                self._publish_next_run(self._scope.schedule)
 
-    def take_now(self, term: Term, occasion: Occasion) -> bool:
+    def take_now(self, term: Term, origin: SnapshotRunOrigin) -> bool:
         """Take an unscheduled snapshot, or return False if a snapshot is already running. Errors propagate."""
-        with held(self._saving) as acquired:
+        with try_lock(self._snapshot_lock) as acquired:
             if acquired:
-                self._save(term, occasion)
+                self._save(term, origin)
         return acquired
 
-    def with_room(self, term: Term, write: Callable[[], Written], *, is_saving: bool = False) -> Written:
+    def retry_if_store_full(self, term: Term, write: Callable[[], _ResultT], *, is_saving: bool = False) -> _ResultT:
         """Call `write` and return its result. If the store is full, free space and retry once.
 
         Set `is_saving` only while holding the snapshot lock, which guarantees that this process is not uploading
@@ -140,32 +140,32 @@ class SnapshotRuns:
         try:
             return write()
         except (StoreFull, LocalStorageFull) as error:
-            if not self._is_of_store(error):
+            if not self._is_store_full(error):
                 raise
-            outcome, is_freed = self._make_room(term, is_saving=is_saving)
+            outcome, is_freed = self._free_space(term, is_saving=is_saving)
             if not is_freed:
-                add_how_to_make_room(error, scope.cluster, scope.target.retention.policy, outcome)
+                add_free_space_hint(error, scope.cluster, scope.target.retention.policy, outcome)
                 raise
 
         try:
             return write()
         except (StoreFull, LocalStorageFull) as error:
-            if not self._is_of_store(error):
+            if not self._is_store_full(error):
                 raise
             if is_saving:
                 # Deleting did not help. Either other clients are filling the store, or it retains deleted objects.
-                self._gives_up_more_from = scope.context.clock.monotonic() + _MORE_ROOM_AGAIN_SECONDS
-            add_how_to_make_room(error, scope.cluster, scope.target.retention.policy, outcome)
+                self._next_early_retention_at = scope.context.clock.monotonic() + _EARLY_RETENTION_RETRY_SECONDS
+            add_free_space_hint(error, scope.cluster, scope.target.retention.policy, outcome)
             raise
 
-    def take_on_demand(self, term: Term, occasion: Occasion) -> Snapshot:
+    def take_on_demand(self, term: Term, origin: SnapshotRunOrigin) -> Snapshot:
         """Wait for any running snapshot, take a new one and apply retention. Errors from `take_snapshot` propagate."""
-        with self._alone(term):
-            snapshot = self._take_on_demand(term, occasion)
-            self._retain(self._scope.read_catalogue(), term)
+        with self._lock_snapshots(term):
+            snapshot = self._take_on_demand(term, origin)
+            self._run_retention(self._scope.read_catalog(), term)
         return snapshot
 
-    def drill_on_demand(self, term: Term, occasion: Occasion, *, selector: str) -> DrillOutcome:
+    def drill_on_demand(self, term: Term, origin: SnapshotRunOrigin, *, selector: str) -> DrillOutcome:
         """Run a drill of the snapshot that `selector` specifies.
 
         The selector `fresh` takes a new snapshot. An empty selector uses the latest verified snapshot if the operator
@@ -173,12 +173,12 @@ class SnapshotRuns:
         """
         ports = self._scope.tools(term.cancellation)
         if selector != "fresh":
-            catalogue = self._scope.read_catalogue()
-            chosen = catalogue.newest_proven
+            catalog = self._scope.read_catalog()
+            chosen = catalog.newest_verified
             if selector:
-                chosen = select(catalogue, parse_selector(selector), has_options=False).snapshot
-            if chosen is not None and opens(ports, chosen):
-                with self._scope.deleting:
+                chosen = select(catalog, parse_selector(selector), has_options=False).snapshot
+            if chosen is not None and can_read_snapshot(ports, chosen):
+                with self._scope.deletion_lock:
                     return self._drills.run(chosen, ports)
             if chosen is not None and selector:
                 raise IdentityMissing(
@@ -188,54 +188,56 @@ class SnapshotRuns:
                     "spec.snapshot, or repeat the command without --snapshot. To test a stored snapshot, "
                     "run the drill on a machine that has the private key.",
                 )
-        with self._alone(term), self._drills.keeping_copy(ports) as copy:
-            snapshot = self._take_on_demand(term, occasion, SnapshotHooks(keep_copy=copy.keep))
+        with self._lock_snapshots(term), self._drills.temporary_copy(ports) as copy:
+            snapshot = self._take_on_demand(term, origin, SnapshotHooks(keep_copy=copy.keep))
             return self._drills.run(snapshot, ports, copy=copy.path)
 
     def drill_if_due(self, schedule: CronSchedule, term: Term) -> None:
         """Run a drill if one is due, or defer it to the next snapshot if no stored snapshot can be used."""
-        catalogue = self._scope.read_catalogue()
-        if not drill_is_due(catalogue, schedule, now=self._scope.now()):
+        catalog = self._scope.read_catalog()
+        if not drill_is_due(catalog, schedule, now=self._scope.now()):
             return
-        newest = catalogue.newest_proven
+        newest = catalog.newest_verified
         ports = self._scope.tools(term.cancellation)
-        if newest is None or not opens(ports, newest):
-            self._drills_next_save = True
+        if newest is None or not can_read_snapshot(ports, newest):
+            self._is_drill_pending = True
         else:
-            with self._scope.deleting:
-                self._drills.run_any(catalogue, newest, ports)
-        self._scope.read_catalogue()
+            with self._scope.deletion_lock:
+                self._drills.run_scheduled(catalog, newest, ports)
+        self._scope.read_catalog()
 
     def _save_if_due(self, schedule: CronSchedule, term: Term) -> datetime:
         """Take a snapshot if one is due and no other replica has priority. Return the time of the next check."""
         scope = self._scope
         now = self._scope.now()
-        catalogue = scope.read_catalogue()
-        run = next_run(schedule, newest_taken_at=self._last_taken_at(catalogue), now=now)
+        catalog = scope.read_catalog()
+        run = next_run(schedule, newest_taken_at=self._last_taken_at(catalog), now=now)
         earliest = now
         if run.is_due(now):
             completed_slot = run.slot
-            next_check_at = self._save_in_turn(run, schedule, term)
+            next_check_at = self._claim_and_save(run, schedule, term)
             if next_check_at is not None:  # another replica has the slot, so check its outcome later
-                scope.update(next_start_at=next_check_at, guarantees=self.with_room(term, scope.store.guarantees))
+                scope.update(
+                    next_start_at=next_check_at, guarantees=self.retry_if_store_full(term, scope.store.guarantees)
+                )
                 return next_check_at
-            catalogue = self._retain(scope.read_catalogue(), term)
+            catalog = self._run_retention(scope.read_catalog(), term)
             now = scope.now()
-            run = next_run(schedule, newest_taken_at=self._last_taken_at(catalogue), now=now)
+            run = next_run(schedule, newest_taken_at=self._last_taken_at(catalog), now=now)
             # The store's listing may not include the new snapshot yet.
-            earliest = now + _UNSEEN_AGAIN if run.slot <= completed_slot else now
-        elif self._owes_retention:
-            self._retain(catalogue, term)
+            earliest = now + _LISTING_RETRY_DELAY if run.slot <= completed_slot else now
+        elif self._is_retention_pending:
+            self._run_retention(catalog, term)
         scope.update(
             next_start_at=run.start_at,
             failures=0,
             last_failure=None,
-            guarantees=self.with_room(term, scope.store.guarantees),
+            guarantees=self.retry_if_store_full(term, scope.store.guarantees),
         )
         next_check_at = max(run.start_at, earliest)
-        return min(next_check_at, now + _RETENTION_AGAIN) if self._owes_retention else next_check_at
+        return min(next_check_at, now + _RETENTION_RETRY_DELAY) if self._is_retention_pending else next_check_at
 
-    def _save_in_turn(self, run: DueRun, schedule: CronSchedule, term: Term) -> datetime | None:
+    def _claim_and_save(self, run: DueRun, schedule: CronSchedule, term: Term) -> datetime | None:
         """Claim the schedule slot and take its snapshot.
 
         Return None if a snapshot was saved, or the time of the next check if another replica has the slot. Snapshot and
@@ -248,35 +250,35 @@ class SnapshotRuns:
             self._save(term)
             return None
         life = min(scope.claim_life, schedule.longest_gap(now) / 2)
-        claim_at = self._turn_at(run, term, life, now)
+        claim_at = self._earliest_claim_time(run, term, life, now)
         if claim_at > now:
             return claim_at
-        entry = self.with_room(term, lambda: arbiter.enter(run.slot, term, life=life), is_saving=True)
-        if isinstance(entry, Entered):
+        entry = self.retry_if_store_full(term, lambda: arbiter.acquire(run.slot, term, lifetime=life), is_saving=True)
+        if isinstance(entry, ClaimedSlot):
             return self._save_claimed(arbiter, entry, term)
         scope.context.events.emit(
-            "slot.left_to_another" if isinstance(entry, Waiting) else "slot.settled",
+            "slot.left_to_another" if isinstance(entry, BusySlot) else "slot.settled",
             cluster=scope.cluster,
-            slot=exact_time_document(run.slot),
+            slot=format_rfc3339_exact(run.slot),
             reason=entry.reason,
         )
-        if isinstance(entry, Waiting):
+        if isinstance(entry, BusySlot):
             return now + timedelta(seconds=entry.seconds)
         return schedule.start_of(schedule.next_after(now))
 
-    def _turn_at(self, run: DueRun, term: Term, life: timedelta, now: datetime) -> datetime:
+    def _earliest_claim_time(self, run: DueRun, term: Term, life: timedelta, now: datetime) -> datetime:
         """Return the earliest time at which to claim a slot.
 
         In survival mode, the previous leader gets a head start.
         """
-        if term.mode is not LeadershipMode.SURVIVAL or term.led_last:
+        if term.mode is not LeadershipMode.SURVIVAL or term.was_last_leader:
             return now
         grace = life
         if self._scope.store.guarantees().put_if_absent:
-            grace = min(_LET_THE_LAST_LEADER_GO_FIRST, life)
+            grace = min(_LAST_LEADER_HEAD_START, life)
         return max(run.start_at + grace, now + grace - timedelta(seconds=term.survived_seconds))
 
-    def _save_claimed(self, arbiter: SlotArbiter, entry: Entered, term: Term) -> datetime | None:
+    def _save_claimed(self, arbiter: SlotArbiter, entry: ClaimedSlot, term: Term) -> datetime | None:
         """Take the snapshot for a claimed slot, and release the claim on failure.
 
         If another replica has completed the slot in the meantime, return the time of the next check instead of raising.
@@ -301,34 +303,34 @@ class SnapshotRuns:
             return self._scope.now() + timedelta(seconds=1)
         finally:
             if not is_saved:
-                arbiter.leave(entry)
+                arbiter.release(entry)
         return None
 
     def _save(
-        self, term: Term, origin: Occasion = _SCHEDULED, *, confirm: Callable[[Manifest], None] | None = None
+        self, term: Term, origin: SnapshotRunOrigin = _SCHEDULED, *, confirm: Callable[[Manifest], None] | None = None
     ) -> None:
         """Take a snapshot, and run any deferred drill on its unencrypted copy.
 
         `confirm` is called just before the manifest is written. It can raise Busy to discard the snapshot.
         """
         hooks = SnapshotHooks(confirm=confirm)
-        if not self._drills_next_save:
+        if not self._is_drill_pending:
             self._take(term, origin, hooks)
             return
         ports = self._scope.tools(term.cancellation)
-        with self._drills.keeping_copy(ports) as copy:
+        with self._drills.temporary_copy(ports) as copy:
             snapshot = self._take(term, origin, replace(hooks, keep_copy=copy.keep))
-            self._drills_next_save = False
+            self._is_drill_pending = False
             with self._scope.job("drill"):
-                need_recorded(self._drills.run(snapshot, ports, copy=copy.path))
+                raise_if_not_recorded(self._drills.run(snapshot, ports, copy=copy.path))
 
-    def _take(self, term: Term, origin: Occasion, hooks: SnapshotHooks) -> Snapshot:
+    def _take(self, term: Term, origin: SnapshotRunOrigin, hooks: SnapshotHooks) -> Snapshot:
         """Take a snapshot, count its Kubernetes objects and update the metrics."""
-        self._scope.target.need_own_snapshots()
+        self._scope.target.require_own_snapshots()
         scope = self._scope
         ports = self._scope.tools(term.overtaken)
-        objects = ObjectCount(scope, ports.context)
-        request = SnapshotOrder(
+        objects = SnapshotObjectCounter(scope, ports.context)
+        request = TakeSnapshotRequest(
             reason=origin.reason,
             taken_by=origin.by,
             endpoint=scope.target.snapshot.endpoint,
@@ -336,18 +338,20 @@ class SnapshotRuns:
             fencing=term.fencing,
             platform=scope.target.platform,
         )
-        hooks = replace(hooks, look_into=objects.look_into, changes=scope.digests)
-        outcome = self.with_room(term, lambda: take_snapshot(request, ports=ports, hooks=hooks), is_saving=True)
-        self._gives_up_more_from = -inf
+        hooks = replace(hooks, inspect=objects.count, changes=scope.digests)
+        outcome = self.retry_if_store_full(
+            term, lambda: take_snapshot(request, dependencies=ports, hooks=hooks), is_saving=True
+        )
+        self._next_early_retention_at = -inf
         objects.publish(outcome.snapshot, outcome.usage)
-        scope.count("snapshot", result="unproven" if outcome.failed_proofs else "success")
+        scope.count("snapshot", result="unproven" if outcome.failed_verifications else "success")
         scope.metrics.observe("snapshot_duration_seconds", outcome.duration_seconds, **scope.labels)
         scope.count("snapshot_stored_bytes", outcome.snapshot.summary.stored_size_bytes)
         for phase in outcome.phases:
             scope.count("snapshot_phase_seconds", phase.seconds, phase=phase.name)
         return outcome.snapshot
 
-    def _take_on_demand(self, term: Term, origin: Occasion, hooks: SnapshotHooks = NO_HOOKS) -> Snapshot:
+    def _take_on_demand(self, term: Term, origin: SnapshotRunOrigin, hooks: SnapshotHooks = NO_HOOKS) -> Snapshot:
         try:
             return self._take(term, origin, hooks)
         except EtcdDrError as error:
@@ -356,35 +360,35 @@ class SnapshotRuns:
             raise
 
     @contextmanager
-    def _alone(self, term: Term) -> Iterator[None]:
+    def _lock_snapshots(self, term: Term) -> Iterator[None]:
         """Hold the snapshot lock for the `with` block. Raises Cancelled if the term is canceled while waiting."""
-        while not self._saving.acquire(timeout=_LOOK_UP_SECONDS):
+        while not self._snapshot_lock.acquire(timeout=_CANCELLATION_POLL_SECONDS):
             raise_if_cancelled(term.cancellation)
         try:
             yield
         finally:
-            self._saving.release()
+            self._snapshot_lock.release()
 
-    def _show_next_run(self, schedule: CronSchedule) -> None:
+    def _publish_next_run(self, schedule: CronSchedule) -> None:
         """Publish the time of the next snapshot based on the cached catalog, unless the leader provides that time."""
-        catalogue = self._scope.state.catalogue
-        if catalogue is not None and not self._scope.state.follows_leader:
+        catalog = self._scope.state.catalog
+        if catalog is not None and not self._scope.state.follows_leader:
             now = self._scope.now()
-            run = next_run(schedule, newest_taken_at=self._last_taken_at(catalogue), now=now)
+            run = next_run(schedule, newest_taken_at=self._last_taken_at(catalog), now=now)
             self._scope.update(next_start_at=run.start_at, failures=0, last_failure=None)
 
-    def _last_taken_at(self, catalogue: Catalogue) -> datetime | None:
+    def _last_taken_at(self, catalog: Catalog) -> datetime | None:
         """Return the time of the latest snapshot that counts toward the schedule.
 
         Without a signing key, the operator's own snapshots are unsigned and must count, or it would take one every
         minute. With a key, unsigned snapshots are ignored, so an attacker cannot suppress a run by planting a snapshot
         in the store.
         """
-        if not self._scope.store.signatures.own_key:
-            catalogue = catalogue.trusting([str(snapshot.id) for snapshot in catalogue.unsigned])
-        return catalogue.last_taken_at(now=self._scope.now())
+        if not self._scope.store.signatures.public_key:
+            catalog = catalog.with_trusted([str(snapshot.id) for snapshot in catalog.unsigned])
+        return catalog.last_taken_at(now=self._scope.now())
 
-    def _run_failed(self, error: EtcdDrError | None, schedule: CronSchedule) -> datetime | None:
+    def _record_failure(self, error: EtcdDrError | None, schedule: CronSchedule) -> datetime | None:
         """Record a failed run and return the retry time, so that a daily snapshot does not wait until the next day."""
         if error is None or isinstance(error, Cancelled):
             return None
@@ -395,21 +399,21 @@ class SnapshotRuns:
         scope.count("snapshot", result="failure")
         scope.update(failures=failures, last_failure=Failure.of(error), next_start_at=next_check_at)
         self._own_failures = self._own_failures + 1 if failures > 1 else 1
-        if self._own_failures % _FAILURES_BEFORE_GIVING_WAY == 0:
-            scope.leadership.give_way(scope.cluster)
+        if self._own_failures % _FAILURES_BEFORE_STEP_DOWN == 0:
+            scope.leadership.step_down(scope.cluster)
         return next_check_at
 
-    def _retain(self, catalogue: Catalogue, term: Term) -> Catalogue:
+    def _run_retention(self, catalog: Catalog, term: Term) -> Catalog:
         """Apply retention and return the updated catalog. A retention failure does not fail the snapshot."""
         scope = self._scope
         protected_id = self.before_retention(term)
-        catalogue = scope.state.catalogue or catalogue
-        with self._deleting() as acquired:
+        catalog = scope.state.catalog or catalog
+        with self._try_deletion_lock() as acquired:
             if acquired:
-                self._apply_retention(catalogue, term, spared=protected_id)
-        return scope.state.catalogue or catalogue
+                self._apply_retention(catalog, term, protected_id=protected_id)
+        return scope.state.catalog or catalog
 
-    def _make_room(self, term: Term, *, is_saving: bool) -> tuple[RetentionOutcome | None, bool]:
+    def _free_space(self, term: Term, *, is_saving: bool) -> tuple[RetentionOutcome | None, bool]:
         """Delete incomplete uploads and expired snapshots. Return the retention outcome and whether space was freed.
 
         If nothing was deleted, further attempts are skipped for about a minute, because the change log uploader retries
@@ -417,41 +421,41 @@ class SnapshotRuns:
         """
         scope = self._scope
         now = self._scope.context.clock.monotonic
-        if now() < self._makes_room_from:
+        if now() < self._next_cleanup_at:
             return None, False
         protected_id = self.before_retention(term)
-        with self._deleting() as acquired:
+        with self._try_deletion_lock() as acquired:
             if not acquired:
                 return None, False
             outcome = None
             is_freed = False
             if is_saving:
                 with scope.job("sweep"):
-                    grace = min(scope.target.upload_grace, _GRACE_WHERE_FULL)
-                    context = scope.context.stopped_by(term.cancellation)
+                    grace = min(scope.target.upload_grace, _FULL_STORE_UPLOAD_GRACE)
+                    context = scope.context.with_cancellation(term.cancellation)
                     is_freed = bool(sweep_uploads(scope.archive.with_context(context), grace=grace).removed)
             with suppress(StoreError):
                 outcome = self._apply_retention(
-                    scope.read_catalogue(),
+                    scope.read_catalog(),
                     term,
-                    spared=protected_id,
-                    is_full=is_saving and now() >= self._gives_up_more_from,
+                    protected_id=protected_id,
+                    is_full=is_saving and now() >= self._next_early_retention_at,
                 )
         if outcome is not None and (outcome.removed or outcome.changes):
             is_freed = True
         if not is_freed:
-            self._makes_room_from = now() + _ROOM_AGAIN_SECONDS
+            self._next_cleanup_at = now() + _CLEANUP_RETRY_SECONDS
         return outcome, is_freed
 
     @contextmanager
-    def _deleting(self) -> Iterator[bool]:
+    def _try_deletion_lock(self) -> Iterator[bool]:
         """Try to acquire the deletion lock and yield whether it was acquired. If not, mark retention as pending."""
-        with held(self._scope.deleting, seconds=_RETENTION_WAITS_SECONDS) as acquired:
-            self._owes_retention = not acquired
+        with try_lock(self._scope.deletion_lock, seconds=_DELETION_LOCK_TIMEOUT_SECONDS) as acquired:
+            self._is_retention_pending = not acquired
             yield acquired
 
     def _apply_retention(
-        self, catalogue: Catalogue, term: Term, *, spared: SnapshotId | None, is_full: bool = False
+        self, catalog: Catalog, term: Term, *, protected_id: SnapshotId | None, is_full: bool = False
     ) -> RetentionOutcome | None:
         """Apply retention and update the metrics, treating the snapshot `protected_id` as pinned.
 
@@ -459,32 +463,32 @@ class SnapshotRuns:
         """
         scope = self._scope
         outcome = None
-        if spared is not None:
-            catalogue = catalogue.pinning(
-                spared, Pin(at=scope.now(), by=TAKEN_BY, reason="last snapshot before a mass deletion")
+        if protected_id is not None:
+            catalog = catalog.with_pin(
+                protected_id, Pin(at=scope.now(), by=TAKEN_BY, reason="last snapshot before a mass deletion")
             )
         with scope.job("retention"):
             outcome = apply_retention(
-                scope.archive.with_context(scope.context.stopped_by(term.cancellation)),
-                catalogue,
+                scope.archive.with_context(scope.context.with_cancellation(term.cancellation)),
+                catalog,
                 policy=scope.target.retention.policy,
                 changes=scope.target.changes,
                 is_full=is_full,
             )
             scope.count("retention", len(outcome.removed), result="removed")
-            scope.count("retention", len(outcome.refused), result="refused")
+            scope.count("retention", len(outcome.locked), result="refused")
             if outcome.removed or outcome.changes:
-                scope.read_catalogue()
+                scope.read_catalog()
             if outcome.failure is not None:
                 raise outcome.failure
         return outcome
 
-    def _is_of_store(self, error: EtcdDrError) -> bool:
+    def _is_store_full(self, error: EtcdDrError) -> bool:
         """Return whether an out-of-space error concerns the store.
 
         A directory store may share a disk with scratch files.
         """
-        section = self._scope.target.need_store().directory
+        section = self._scope.target.require_store().directory
         if isinstance(error, StoreFull) or section is None:
             return isinstance(error, StoreFull)
         with suppress(OSError):

@@ -18,10 +18,10 @@ from pathlib import Path
 from threading import Lock
 
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.text import moment
+from etcd_dr.domain.text import format_timestamp
 from etcd_dr.errors import Cancelled, EtcdDrError, Failure, ManifestInvalid, StoreDenied, StoreFull, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.operator.logs import as_ours, log_failure
+from etcd_dr.operator.logs import log_failure, wrap_error
 from etcd_dr.operator.scope import ClusterScope
 from etcd_dr.operator.status import ClusterState
 from etcd_dr.workflows.clusters import read_marker
@@ -60,7 +60,7 @@ class StoreCheck:
             can_read = True
             self._check_write_access()
         except Exception as error:  # noqa: BLE001 - every error is a result of the check
-            self._record_failure(as_ours(error), can_read=can_read)
+            self._record_failure(wrap_error(error), can_read=can_read)
         else:
             self.failure = None
             self._mark_usable()
@@ -122,28 +122,28 @@ class StoreCheck:
         target = self._scope.target
         if target.scratch_dir is None:
             return None
-        settings = f"{self._scope.cluster} {target.need_store().model_dump_json()}"
+        settings = f"{self._scope.cluster} {target.require_store().model_dump_json()}"
         return target.scratch_dir / f".etcd-dr-store-checked-{sha256(settings.encode()).hexdigest()[:16]}"
 
 
 def find_snapshot_problem(state: ClusterState, *, now: datetime) -> Failure | None:
     """Return a problem that prevents snapshots even though the store passed its check, or None."""
-    if state.terms.is_watched:
+    if state.terms.is_external:
         return None
     if state.failures and state.last_failure is not None:
         failure = state.last_failure
-        retry = f" (next attempt: {moment(state.next_start_at)})" if state.next_start_at is not None else ""
+        retry = f" (next attempt: {format_timestamp(state.next_start_at)})" if state.next_start_at is not None else ""
         return Failure(failure.code, f"the last scheduled snapshot failed{retry}: {failure.message}", failure.next_step)
-    if not state.was_looked_at:
+    if not state.was_checked:
         return Failure("operator.starting", "the first health check has not finished")
-    if state.report is not None and state.report.members and state.report.is_silent:
+    if state.report is not None and state.report.members and state.report.is_unreachable:
         next_step = hint(
             "To see the cause, run this command in the operator's pod:",
             ShellCommand(f"etcd-dr health --cluster {state.cluster}"),
         )
         return Failure("etcd.unreachable", "no etcd member is responding", next_step)
     if state.schedule_gap is not None:
-        has_snapshot = state.catalogue is not None and bool(state.catalogue.everything)
+        has_snapshot = state.catalog is not None and bool(state.catalog.all_snapshots)
         if state.next_start_at is None or (not has_snapshot and state.next_start_at <= now):
             return Failure("operator.starting", "the first scheduled snapshot has not finished")
     return None

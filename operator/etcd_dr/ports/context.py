@@ -95,25 +95,25 @@ class Context:
     events: EventSink
     progress: Progress
     cancellation: Cancellation
-    is_awaited: bool = False
+    fail_fast: bool = False
     """Whether a user is waiting for a quick result, so that an unreachable address should fail fast."""
 
-    def stopped_by(self, cancellation: Cancellation) -> Context:
+    def with_cancellation(self, cancellation: Cancellation) -> Context:
         return replace(self, cancellation=cancellation)
 
     def raise_if_cancelled(self) -> None:
         raise_if_cancelled(self.cancellation)
 
     @contextmanager
-    def phase(self, name: str, *, total_bytes: int | None = None, among: list[Phase] | None = None) -> Iterator[Phase]:
+    def phase(self, name: str, *, total_bytes: int | None = None, phases: list[Phase] | None = None) -> Iterator[Phase]:
         """Show the progress of a phase and measure its duration.
 
         The yielded phase is appended to `phases`, if given. Its `seconds` field is set when the context exits.
         """
         phase = Phase(name)
         started_at = self.clock.monotonic()
-        if among is not None:
-            among.append(phase)
+        if phases is not None:
+            phases.append(phase)
         self.progress.begin(name, total_bytes=total_bytes)
         try:
             yield phase
@@ -121,10 +121,10 @@ class Context:
             self.progress.finish()
             phase.seconds = self.clock.monotonic() - started_at
 
-    def follow(self, chunks: Iterable[bytes], *, is_shown: bool = True) -> Iterator[bytes]:
+    def track_chunks(self, chunks: Iterable[bytes], *, report_progress: bool = True) -> Iterator[bytes]:
         """Yield the chunks, checking for cancellation and optionally reporting progress before each one."""
         for chunk in chunks:
             self.raise_if_cancelled()
-            if is_shown:
+            if report_progress:
                 self.progress.advance(len(chunk))
             yield chunk

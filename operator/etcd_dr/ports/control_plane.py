@@ -27,10 +27,10 @@ from typing import Protocol, runtime_checkable
 
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.members.observation import Answer, ClockReading
+from etcd_dr.domain.members.observation import ClockReading, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import FileEntry, MountUse, ResourceKind, ServiceReport, TalosResource, TalosVersion
+from etcd_dr.domain.nodes.talos import FileEntry, MountUsage, ResourceKind, ServiceReport, TalosResource, TalosVersion
 from etcd_dr.ports.etcd import SnapshotStream
 from etcd_dr.ports.kubernetes import ApiAccess
 from etcd_dr.ports.object_store import Download
@@ -57,14 +57,14 @@ class MemberFiles(Protocol):
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
         """Return up to `limit_bytes` of a file. The preallocated space at the end of a WAL file is omitted."""
 
-    def with_marks(self, names: Sequence[str]) -> Mapping[str, int | None]:
+    def find_v2_markers(self, names: Sequence[str]) -> Mapping[str, int | None]:
         """Return the offset of the last `V2_MARKS` match in each WAL file that has a match, in file order.
 
         An offset is None if it is unknown. If searching is no faster than reading the files, all files are returned.
         """
 
 
-class SeenNode(Protocol):
+class InspectableNode(Protocol):
     """The node operations that a recovery assessment needs."""
 
     @property
@@ -72,10 +72,10 @@ class SeenNode(Protocol):
         """The node's name in the configuration."""
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         """A human-readable location, such as `ssh root@10.0.0.4` or `local /var/tmp/demo/m1`."""
 
-    def look(self, *, deadline: float) -> NodeReport:
+    def inspect(self, *, deadline: float) -> NodeReport:
         """Return the node's current state, including any problems. Raises an error only if the node is unreachable.
 
         This has one side effect. If the files of a running etcd were deleted, its directories are recreated empty.
@@ -83,7 +83,7 @@ class SeenNode(Protocol):
         """
 
 
-class SeenControlPlane(Protocol):
+class InspectableControlPlane(Protocol):
     """The nodes of a cluster in configuration order, for inspection only."""
 
     @property
@@ -91,13 +91,13 @@ class SeenControlPlane(Protocol):
         """The value of `control_plane.platform`, or `talos`."""
 
     @property
-    def nodes(self) -> Sequence[SeenNode]: ...
+    def nodes(self) -> Sequence[InspectableNode]: ...
 
 
-class Node(SeenNode, Protocol):
+class Node(InspectableNode, Protocol):
     """A control-plane node that a recovery can modify. The owner must close it."""
 
-    def room(self, *, deadline: float) -> int | None:
+    def free_disk_bytes(self, *, deadline: float) -> int | None:
         """Return the free space on the data directory's file system, or None if it is unknown.
 
         Raises NodeFault if `member` or the WAL directory is a mount point, because it could not be moved aside.
@@ -141,7 +141,7 @@ class Node(SeenNode, Protocol):
         Returns whether etcd was running or was meant to run before the first call.
         """
 
-    def etcd_runs(self, *, deadline: float) -> bool: ...
+    def is_etcd_running(self, *, deadline: float) -> bool: ...
 
     def start_etcd(
         self, *, recovery_id: str, joins: Mapping[str, Sequence[str]] | None = None, deadline: float
@@ -155,7 +155,7 @@ class Node(SeenNode, Protocol):
         Raises NodeFault without starting etcd if it is configured with --force-new-cluster.
         """
 
-    def restore_launch(self, *, recovery_id: str, deadline: float) -> None:
+    def restore_launch_settings(self, *, recovery_id: str, deadline: float) -> None:
         """Restore etcd's launch settings from before this recovery. They take effect at the next start.
 
         Stop etcd first, because the kubelet restarts a static pod when its manifest changes.
@@ -192,7 +192,7 @@ class Node(SeenNode, Protocol):
         `set_data_aside` first.
         """
 
-    def put_data_back(self, *, recovery_id: str, deadline: float) -> bool:
+    def revert_data(self, *, recovery_id: str, deadline: float) -> bool:
         """Undo `place_data` and `set_data_aside`, and return whether any data was restored.
 
         The installed data is kept with the suffix `-abandoned`. etcd must be stopped.
@@ -218,7 +218,7 @@ class Node(SeenNode, Protocol):
         call.
         """
 
-    def bring_file_back(self, path: str, *, recovery_id: str, deadline: float) -> bool:
+    def revert_file(self, path: str, *, recovery_id: str, deadline: float) -> bool:
         """Undo `replace_file`, and return whether anything was reverted.
 
         The replacement is kept with the suffix `-abandoned`.
@@ -233,7 +233,7 @@ class FetchingNode(Protocol):
     """A node that can download a snapshot directly from the store, which avoids a slow upload to the node."""
 
     @property
-    def fetches_from_bytes(self) -> int:
+    def min_fetch_bytes(self) -> int:
         """The minimum database size for which a direct download is worthwhile."""
 
     def place_fetched(self, source: Path, download: Download, *, recovery_id: str, deadline: float) -> int | None:
@@ -244,7 +244,7 @@ class FetchingNode(Protocol):
         """
 
 
-class ControlPlane(SeenControlPlane, Protocol):
+class ControlPlane(InspectableControlPlane, Protocol):
     """The nodes of a cluster, with the operations that a recovery needs to control them."""
 
     @property
@@ -267,7 +267,7 @@ class ControlPlane(SeenControlPlane, Protocol):
     def close(self) -> None: ...
 
 
-class ExaminedNode(Protocol):
+class DiagnosableNode(Protocol):
     """A node from which `etcd-dr doctor` collects diagnostics. The owner must close it."""
 
     @property
@@ -322,7 +322,7 @@ class TalosNode(Protocol):
     def list_directory(self, path: str, *, deadline: float) -> tuple[FileEntry, ...] | None:
         """Return the entries in a directory, excluding the directory itself, or None if it does not exist."""
 
-    def mounts(self, *, deadline: float) -> tuple[MountUse, ...]: ...
+    def mounts(self, *, deadline: float) -> tuple[MountUsage, ...]: ...
 
     def logs(self, service: str, *, lines: int, deadline: float) -> str:
         """Return the last lines of a system service's log. If `lines` is -1, return the entire log, up to 1 MiB."""
@@ -352,7 +352,7 @@ class TalosNode(Protocol):
         """Release the connection. Safe to call twice."""
 
 
-class TalosActor(TalosNode, Protocol):
+class TalosAdmin(TalosNode, Protocol):
     """The operations that modify a Talos node. They require the os:admin role unless noted otherwise."""
 
     def upload_snapshot(self, chunks: Iterable[bytes], *, deadline: float) -> None:
@@ -388,7 +388,7 @@ class TalosFleet(Protocol):
     def nodes(self) -> Sequence[str]:
         """Return the node addresses. If none are configured, this queries the cluster."""
 
-    def open(self, address: str) -> TalosActor:
+    def open(self, address: str) -> TalosAdmin:
         """Return a client for one node without waiting for it to connect. The caller must close it.
 
         The talosconfig is reloaded each time, because it is renewed every few hours in a pod. Raises ConfigError if it
@@ -402,8 +402,8 @@ class PortProbe(Protocol):
     Failures are not raised. They are returned with an error code such as `etcd.unreachable` or `etcd.tls`.
     """
 
-    def is_open(self, host: str, port: int, *, deadline: float) -> Answer[bool]:
+    def is_open(self, host: str, port: int, *, deadline: float) -> ProbeResult[bool]:
         """Return True if the port accepts a connection, or False if the connection is refused."""
 
-    def authority(self, host: str, port: int, *, deadline: float) -> Answer[str]:
+    def authority(self, host: str, port: int, *, deadline: float) -> ProbeResult[str]:
         """Return the authority key identifier of the port's certificate in hex, or else the issuer's name."""

@@ -19,23 +19,23 @@ from typing import NamedTuple, Protocol, Self
 
 from etcd_dr.domain.cluster import Alarm, KeyCount, Member, MemberList, MemberStatus
 from etcd_dr.domain.database import HashKv, KeyVersion
-from etcd_dr.domain.members.observation import Answer, Certificate, CertificateRole, HttpProbe
-from etcd_dr.domain.nodes.surroundings import LoginInUse
+from etcd_dr.domain.members.observation import Certificate, CertificateRole, HttpProbe, ProbeResult
+from etcd_dr.domain.nodes.environment import LoginIdentity
 
 
 class EtcdLogin(Protocol):
     """The configured etcd credentials. The password is read on demand and is never exposed in plaintext."""
 
     @property
-    def in_use(self) -> LoginInUse: ...
+    def in_use(self) -> LoginIdentity: ...
 
-    def fits(self, stored: bytes) -> bool:
+    def matches_hash(self, stored: bytes) -> bool:
         """Return whether the configured password matches a stored hash.
 
         Raises ConfigError if the password cannot be read.
         """
 
-    def hashed(self) -> bytes:
+    def hash_password(self) -> bytes:
         """Return a new 60-byte hash of the configured password in etcd's format.
 
         Raises ConfigError if the password cannot be read.
@@ -265,7 +265,7 @@ class EtcdAdmin(Protocol):
 class AdminConnector(EtcdConnector, Protocol):
     """A connector that can also create connections that modify the cluster."""
 
-    def administer(self, endpoint: str) -> EtcdAdmin: ...
+    def connect_admin(self, endpoint: str) -> EtcdAdmin: ...
 
 
 class MemberProbe(Protocol):
@@ -277,14 +277,14 @@ class MemberProbe(Protocol):
     - Certificate files are reloaded for each call, because they can be rotated.
     """
 
-    def visit(self, url: str, *, deadline: float) -> HttpProbe:
+    def probe_http(self, url: str, *, deadline: float) -> HttpProbe:
         """Request /livez, /metrics, /debug/vars, /version, /health and /readyz over one connection.
 
         `url` is a client or metrics URL. The paths that need quorum are requested last, so that they cannot use up the
         timeout of the others. The result includes the server's certificate even if it failed verification.
         """
 
-    def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> Answer[Certificate]:
+    def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:
         """Return the certificate that a TLS port presents, labeled with `role`, even if it fails verification.
 
         The result is an `etcd.tls` failure if the port does not use TLS or rejects the client before presenting a
@@ -294,7 +294,7 @@ class MemberProbe(Protocol):
     def addresses(self, url: str) -> tuple[str, ...]:
         """Resolve the URL's host to IP addresses, or return an empty tuple if it does not resolve."""
 
-    def own_certificates(self) -> Answer[tuple[Certificate, ...]]:
+    def local_certificates(self) -> ProbeResult[tuple[Certificate, ...]]:
         """Return the client certificate and all certificates in the CA file, if they are configured."""
 
 
@@ -316,7 +316,7 @@ class KeyHistory(Protocol):
     def keys(self) -> Iterator[bytes]:
         """Yield the keys that currently exist."""
 
-    def at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
+    def versions_at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
         """Return the version of each key at its requested revision, omitting keys that did not exist then.
 
         Raises RevisionUnavailable if a revision was compacted.
@@ -386,7 +386,7 @@ class ChangeFeed(Protocol):
     def endpoint(self) -> str: ...
 
     @property
-    def opened(self) -> ClusterPosition:
+    def initial_position(self) -> ClusterPosition:
         """The cluster's position just before the watch was opened."""
 
     def __iter__(self) -> Iterator[ReceivedChanges]: ...
@@ -411,7 +411,7 @@ class ChangeFeed(Protocol):
 class ChangeFeeds(Protocol):
     """Opens change feeds with the configured certificates and credentials."""
 
-    def follow(self, endpoint: str, *, since: int | None, deadline: float) -> AbstractContextManager[ChangeFeed]:
+    def open_feed(self, endpoint: str, *, since: int | None, deadline: float) -> AbstractContextManager[ChangeFeed]:
         """Open a feed that starts at revision `since`, inclusive, or at the next revision if `since` is None.
 
         If `since` is the compact revision, some or all of its events may be missing. `deadline` applies only to opening

@@ -9,11 +9,11 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from etcd_dr.domain.left_behind import ClosedWebhook
 from etcd_dr.domain.members.observation import KubernetesStatus
-from etcd_dr.domain.objects.resources import Resource, Resources
+from etcd_dr.domain.objects.resources import ApiResource, ApiResources
+from etcd_dr.domain.stale_state import BlockingWebhook
 
-Document = dict[str, Any]
+KubernetesObject = dict[str, Any]
 """A Kubernetes object as parsed JSON."""
 
 
@@ -29,7 +29,7 @@ class ApiAccess:
 
 
 @dataclass(frozen=True, slots=True)
-class Lead:
+class LeaderLease:
     """A component's leader election lease, with the revision at which it was last modified."""
 
     component: str
@@ -47,7 +47,7 @@ class PodTrial:
 
     missing: str
     node: str = ""
-    refused: str = ""
+    rejection: str = ""
 
 
 class ApiServer(Protocol):
@@ -59,34 +59,34 @@ class ApiServer(Protocol):
     - Revisions are etcd revisions, taken from resourceVersion. Restored objects have lower revisions than later writes.
     """
 
-    def unready(self, *, deadline: float) -> tuple[str, ...]:
+    def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]:
         """Return the failing /readyz checks, or an empty tuple if the server is ready."""
 
-    def lead(self, component: str, *, deadline: float) -> Lead | None:
+    def leader_lease(self, component: str, *, deadline: float) -> LeaderLease | None:
         """Return the lease of a kube-system component, or None if the component has no leader."""
 
-    def end_lead(self, lead: Lead, *, deadline: float) -> bool:
+    def release_leader_lease(self, lead: LeaderLease, *, deadline: float) -> bool:
         """Release the lease of a stopped leader, so that its successor does not have to wait for it to expire.
 
         Returns False if the lease changed after it was read, which means that its holder is alive.
         """
 
-    def lacking(self, *, since: int, deadline: float) -> tuple[str, ...]:
+    def control_plane_problems(self, *, since: int, deadline: float) -> tuple[str, ...]:
         """Describe the control-plane nodes that are not ready or are missing from the `kubernetes` Service.
 
         Kubelet reports up to revision `since` are considered stale.
         """
 
-    def silent_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
+    def unresponsive_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
         """Return the nodes whose kubelets have not reported after revision `since`."""
 
-    def closed_webhooks(self, *, deadline: float) -> tuple[ClosedWebhook, ...]:
+    def unavailable_webhooks(self, *, deadline: float) -> tuple[BlockingWebhook, ...]:
         """Return the fail-closed webhooks whose Service is missing or has no endpoints."""
 
     def nodes_and_requests(self, *, deadline: float) -> KubernetesStatus:
         """Return the readiness of the nodes and the pending certificate signing requests."""
 
-    def try_out(self, name: str, *, deadline: float) -> PodTrial:
+    def advance_trial(self, name: str, *, deadline: float) -> PodTrial:
         """Advance a test that runs a pod in a new namespace by one step, and return its status.
 
         The test exercises kube-controller-manager (which creates the service account), kube-scheduler and a kubelet.
@@ -94,7 +94,7 @@ class ApiServer(Protocol):
         control-plane nodes already have.
         """
 
-    def end_trial(self, name: str, *, deadline: float) -> None:
+    def delete_trial(self, name: str, *, deadline: float) -> None:
         """Request deletion of the test pod's namespace, without waiting for it to disappear."""
 
     def close(self) -> None: ...
@@ -116,32 +116,41 @@ class ObjectServer(Protocol):
     def cluster(self) -> str:
         """The name of the cluster in the user's kubeconfig."""
 
-    def resources(self, *, afresh: bool = False) -> Resources:
+    def resources(self, *, refresh: bool = False) -> ApiResources:
         """Return the server's resource types. The result is cached for all threads unless `refresh` is true."""
 
-    def get(self, resource: Resource, namespace: str, name: str) -> Document | None:
+    def get(self, resource: ApiResource, namespace: str, name: str) -> KubernetesObject | None:
         """Return the current object, or None if it does not exist."""
 
     def create(
-        self, resource: Resource, namespace: str, body: bytes, *, dry_run: bool = False, manager: str = ""
-    ) -> Document:
+        self, resource: ApiResource, namespace: str, body: bytes, *, dry_run: bool = False, manager: str = ""
+    ) -> KubernetesObject:
         """Create an object and return it, or raise ResourceConflict if the name is taken.
 
         `manager` becomes the field manager of all fields, regardless of the body. It defaults to etcd-dr.
         """
 
     def replace(
-        self, resource: Resource, namespace: str, name: str, body: bytes, *, dry_run: bool = False, status: bool = False
-    ) -> Document:
+        self,
+        resource: ApiResource,
+        namespace: str,
+        name: str,
+        body: bytes,
+        *,
+        dry_run: bool = False,
+        status: bool = False,
+    ) -> KubernetesObject:
         """Replace an object or its status, and return the result. Raises ResourceConflict on a concurrent update."""
 
-    def merge(self, resource: Resource, namespace: str, name: str, change: Mapping[str, Any]) -> Document:
+    def merge(self, resource: ApiResource, namespace: str, name: str, change: Mapping[str, Any]) -> KubernetesObject:
         """Apply a merge patch to an object, and return the result."""
 
-    def delete(self, resource: Resource, namespace: str, name: str, *, uid: str) -> None:
+    def delete(self, resource: ApiResource, namespace: str, name: str, *, uid: str) -> None:
         """Delete an object. Raises ResourceMissing if it does not exist, or ResourceConflict if its UID differs."""
 
-    def list(self, resource: Resource, namespace: str = "", *, only_metadata: bool = False) -> Iterator[Document]:
+    def list(
+        self, resource: ApiResource, namespace: str = "", *, only_metadata: bool = False
+    ) -> Iterator[KubernetesObject]:
         """Yield the objects in a namespace, or in all namespaces if `namespace` is empty.
 
         Each object is yielded once, in its state when its page was read, no matter how long the iteration takes. Raises
@@ -151,15 +160,15 @@ class ObjectServer(Protocol):
     def close(self) -> None: ...
 
 
-class ValueKeys(Protocol):
-    def open(self, key: bytes, value: bytes) -> bytes:
+class ValueDecryptor(Protocol):
+    def decrypt(self, key: bytes, value: bytes) -> bytes:
         """Decrypt the value of an etcd key. A value that cannot be decrypted is returned unchanged."""
 
-    def has_name_of(self, value: bytes) -> bool:
+    def has_key_for(self, value: bytes) -> bool:
         """Return whether a key with the name in the encrypted value's prefix is available."""
 
 
-ReadKeys = Callable[[bytes, str], ValueKeys]
+ReadKeys = Callable[[bytes, str], ValueDecryptor]
 """Parses an EncryptionConfiguration, given its contents and file name. Raises ConfigError if it is invalid."""
 
 

@@ -46,7 +46,7 @@ class UnfinishedUpload:
 
     key: str
     token: str
-    begun_at: datetime
+    started_at: datetime
 
 
 @dataclass(frozen=True, slots=True)

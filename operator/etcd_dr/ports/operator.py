@@ -10,7 +10,7 @@ from typing import Literal, Protocol
 
 from etcd_dr.domain.operator.leadership import LeaseRecord
 from etcd_dr.domain.operator.notifications import Notification
-from etcd_dr.domain.operator.requests import Request, RequestKind, RequestOrder, RequestStatus
+from etcd_dr.domain.operator.requests import RequestKind, RequestResource, RequestSpec, RequestStatus
 from etcd_dr.ports.context import Cancellation
 
 
@@ -41,7 +41,7 @@ class Term:
     mode: LeadershipMode = LeadershipMode.SOLE
     fencing: int | None = None
     holder: str = ""
-    led_last: bool = True
+    was_last_leader: bool = True
     survived_seconds: float = 0.0
 
 
@@ -74,11 +74,11 @@ class Leadership(Protocol):
     def mode(self) -> LeadershipMode: ...
 
     @property
-    def silence(self) -> str:
+    def unavailable_reason(self) -> str:
         """A human-readable reason why leases are unavailable, or an empty string if they are available."""
 
     @property
-    def me(self) -> str:
+    def replica_name(self) -> str:
         """The name of this replica in the leases. Empty if the process runs without leases."""
 
     def statuses(self) -> tuple[LeadershipStatus, ...]:
@@ -90,7 +90,7 @@ class Leadership(Protocol):
         In survival mode, only urgent work such as a scheduled snapshot gets a term.
         """
 
-    def give_way(self, cluster: str) -> None:
+    def step_down(self, cluster: str) -> None:
         """Offer the lease to another replica after running work finishes, because this replica keeps failing.
 
         This replica remains the leader if no other replica takes over.
@@ -117,7 +117,7 @@ class Leases(Protocol):
 class RequestList:
     """All requests and records of one kind, and the version from which to watch for changes."""
 
-    requests: tuple[Request, ...]
+    requests: tuple[RequestResource, ...]
     version: str
 
 
@@ -126,7 +126,7 @@ class RequestChange:
     """A watch event. If `request` is None, the event is a bookmark that only advances `version`."""
 
     version: str
-    request: Request | None = None
+    request: RequestResource | None = None
     is_deleted: bool = False
 
 
@@ -149,13 +149,13 @@ class RequestApi(Protocol):
     - Any call can raise ApiUnreachable, ApiDenied, ResourceInvalid or KubernetesError.
     """
 
-    def create(self, order: RequestOrder) -> Request:
+    def create(self, order: RequestSpec) -> RequestResource:
         """Create a request and return it, or raise ResourceConflict if the name is taken."""
 
     def list(self, kind: RequestKind) -> RequestList:
         """Return all current resources of one kind."""
 
-    def get(self, request: Request) -> Request:
+    def get(self, request: RequestResource) -> RequestResource:
         """Return the current object with the request's kind and name. Its UID differs if it was recreated."""
 
     def watch(self, kind: RequestKind, *, since: str, seconds: int) -> AbstractContextManager[RequestChanges]:
@@ -164,14 +164,14 @@ class RequestApi(Protocol):
         If that version is too old, HistoryExpired is raised either immediately or during iteration.
         """
 
-    def update_status(self, request: Request, status: RequestStatus) -> Request:
+    def update_status(self, request: RequestResource, status: RequestStatus) -> RequestResource:
         """Replace the status if the request has not changed since it was read, and return the updated request."""
 
-    def delete(self, request: Request) -> None:
+    def delete(self, request: RequestResource) -> None:
         """Delete the request, but never a newer object that has the same name."""
 
     def create_event(
-        self, request: Request, *, severity: Literal["Normal", "Warning"], reason: str, message: str
+        self, request: RequestResource, *, severity: Literal["Normal", "Warning"], reason: str, message: str
     ) -> None:
         """Create a Kubernetes event about the request."""
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Literal, Protocol
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.etcd import WrittenSettings
+from etcd_dr.domain.nodes.etcd import SettingsBySource
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.etcd import EtcdAdmin, EtcdMember
 
@@ -31,7 +31,7 @@ class EtcdProgram:
 
 class EtcdPrograms(Protocol):
     @property
-    def places(self) -> Sequence[str]:
+    def search_locations(self) -> Sequence[str]:
         """Human-readable descriptions of the searched locations, in search order."""
 
     def find(self, name: ProgramName) -> tuple[EtcdProgram, ...]:
@@ -48,7 +48,7 @@ def find_restore_tools(programs: EtcdPrograms) -> tuple[EtcdProgram, ...]:
 
 
 @dataclass(frozen=True, slots=True)
-class RestoreOrder:
+class MemberRestoreRequest:
     """The parameters for restoring one member's data directory. Names and URLs match etcd's flags.
 
     A nonzero `bump_revision` implies --mark-compacted. Use `skip_hash_check` for a file that was already verified,
@@ -84,7 +84,7 @@ class Restorer(Protocol):
         the available tools and the searched locations.
         """
 
-    def restore(self, order: RestoreOrder, *, server: EtcdVersion | None, cancellation: Cancellation) -> None:
+    def restore(self, request: MemberRestoreRequest, *, server: EtcdVersion | None, cancellation: Cancellation) -> None:
         """Create the data directory atomically with mode 0700, without modifying the source.
 
         Leftovers from an earlier attempt are removed first. Raises UsageError if the destination is not empty, and
@@ -166,14 +166,14 @@ class StartProgress:
 
 class IsolatedMember(Protocol):
     @property
-    def replaced(self) -> Sequence[str]:
+    def overridden_settings(self) -> Sequence[str]:
         """The node's settings that were overridden for the isolated run."""
 
     def progress(self) -> StartProgress | None:
         """Return the startup progress, or None if the member does not report it yet."""
 
     @property
-    def ended_with(self) -> int | None:
+    def exit_status(self) -> int | None:
         """The exit status, which is negative for a signal, or None while the process is running.
 
         Raises ToolFailed or LocalStorageFull if the local machine, rather than the etcd release, caused the exit.
@@ -185,7 +185,7 @@ class IsolatedMember(Protocol):
 
 class IsolatedHost(Protocol):
     def run(
-        self, program: Path, data_dir: Path, settings: WrittenSettings, *, forces: bool
+        self, program: Path, data_dir: Path, settings: SettingsBySource, *, force_new_cluster: bool
     ) -> AbstractContextManager[IsolatedMember]:
         """Start etcd on a copy of a member's data, with the node's settings, in an isolated network namespace.
 

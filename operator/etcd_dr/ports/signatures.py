@@ -6,15 +6,17 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import Protocol
 
-from etcd_dr.domain.signatures import NOT_ASKED, SignedRecord, Vouching
+from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck, SignedRecord
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
-MAKE_ONE = hint("To create a signing key, run:", ShellCommand("etcd-dr keygen --signing --to signing.key"))
+CREATE_SIGNING_KEY_HINT = hint(
+    "To create a signing key, run:", ShellCommand("etcd-dr keygen --signing --to signing.key")
+)
 
 
 @dataclass(frozen=True, slots=True)
-class JudgedObject:
+class CachedSignatureCheck:
     """The cached result of checking whether an object has a trusted signature.
 
     The result is valid while the object's size and modification time are unchanged. `names` lists the other objects
@@ -26,7 +28,7 @@ class JudgedObject:
     is_signed: bool
     names: tuple[str, ...] = ()
 
-    def is_still(self, size_bytes: int, modified_at: datetime) -> bool:
+    def matches(self, size_bytes: int, modified_at: datetime) -> bool:
         return (self.size_bytes, self.modified_at) == (size_bytes, modified_at)
 
 
@@ -38,40 +40,40 @@ class Signatures(Protocol):
     """
 
     @property
-    def are_asked_for(self) -> bool:
+    def are_required(self) -> bool:
         """Whether trusted signers are configured. If not, `verify` reports that no signature is required."""
 
     @property
-    def judged(self) -> dict[str, JudgedObject]:
+    def check_cache(self) -> dict[str, CachedSignatureCheck]:
         """Cached signature checks of immutable objects, keyed by URL.
 
         The entries remain valid as long as the trusted signers do not change.
         """
 
     @property
-    def own_key(self) -> str:
+    def public_key(self) -> str:
         """The public key of the signing key, or an empty string if records are not signed."""
 
-    def try_out(self) -> None:
+    def check_can_sign(self) -> None:
         """Raise any error that `sign` would raise, so that a command can fail early.
 
         This may prompt for a passphrase, but never requires touching a hardware token.
         """
 
-    def sign(self, record: bytes, *, place: str) -> bytes:
+    def sign(self, record: bytes, *, record_path: str) -> bytes:
         """Return the record with an embedded signature, or unchanged if there is no signing key.
 
         Raises ToolFailed if a hardware token or an SSH agent fails to sign. Can also raise FileUnreadable or
         ToolMissing.
         """
 
-    def judge(self, record: SignedRecord, *, place: str) -> Vouching:
+    def verify(self, record: SignedRecord, *, record_path: str) -> SignatureCheck:
         """Check a record's signature against the trusted signers. Malformed records never cause an exception."""
 
-    def trusts(self, key: str) -> Vouching | None:
+    def trusts(self, key: str) -> SignatureCheck | None:
         """Return the check result for a record signed by this public key, or None if the key is untrusted or empty."""
 
-    def known_key(self, record: SignedRecord, *, place: str) -> str:
+    def known_key(self, record: SignedRecord, *, record_path: str) -> str:
         """Return the public key that signed a record if it is the local key or a trusted key, or else an empty string.
 
         Use this before signing data that is derived from the record. Unlike `verify`, it does not accept arbitrary
@@ -85,38 +87,38 @@ class Signatures(Protocol):
         """
 
 
-def no_signing_key() -> ConfigError:
+def no_signing_key_error() -> ConfigError:
     return ConfigError(
         "no signing key is configured",
         subject="trust.signing_key",
-        next_step=hint(MAKE_ONE, "Then specify the key with --signing-key signing.key."),
+        next_step=hint(CREATE_SIGNING_KEY_HINT, "Then specify the key with --signing-key signing.key."),
     )
 
 
 class NoSignatures:
     """The default `Signatures` implementation, which signs nothing and accepts every record."""
 
-    are_asked_for = False
-    judged: dict[str, JudgedObject] = {}  # noqa: RUF012 - The cache stays empty.
-    own_key = ""
+    are_required = False
+    check_cache: dict[str, CachedSignatureCheck] = {}  # noqa: RUF012 - The cache stays empty.
+    public_key = ""
 
-    def try_out(self) -> None:
+    def check_can_sign(self) -> None:
         pass
 
-    def sign(self, record: bytes, *, place: str) -> bytes:  # noqa: ARG002
+    def sign(self, record: bytes, *, record_path: str) -> bytes:  # noqa: ARG002
         return record
 
-    def judge(self, record: SignedRecord, *, place: str) -> Vouching:  # noqa: ARG002
-        return NOT_ASKED
+    def verify(self, record: SignedRecord, *, record_path: str) -> SignatureCheck:  # noqa: ARG002
+        return SIGNATURE_NOT_CHECKED
 
-    def trusts(self, key: str) -> Vouching | None:  # noqa: ARG002
-        return NOT_ASKED
+    def trusts(self, key: str) -> SignatureCheck | None:  # noqa: ARG002
+        return SIGNATURE_NOT_CHECKED
 
-    def known_key(self, record: SignedRecord, *, place: str) -> str:  # noqa: ARG002
+    def known_key(self, record: SignedRecord, *, record_path: str) -> str:  # noqa: ARG002
         return ""
 
     def sign_file(self, body: bytes, *, purpose: str) -> str:  # noqa: ARG002
-        raise no_signing_key()
+        raise no_signing_key_error()
 
 
 NO_SIGNATURES = NoSignatures()

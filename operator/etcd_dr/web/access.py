@@ -21,14 +21,14 @@ from pathlib import Path
 from starlette.requests import HTTPConnection
 
 from etcd_dr.config.model import PageSection
-from etcd_dr.domain.text import as_utf8, count
+from etcd_dr.domain.text import as_utf8, format_count
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
-COOKIE = "etcd-dr-page"
+SESSION_COOKIE = "etcd-dr-page"
 SESSION_SECONDS = 12 * 3600
-_SHORTEST_TOKEN = 16
-_LONGEST_TOKEN = 4096
+_MIN_TOKEN_LENGTH = 16
+_MAX_TOKEN_LENGTH = 4096
 _LOOPBACK_NAMES = ("localhost", "ip6-localhost")
 
 
@@ -43,7 +43,7 @@ class Visitor:
     has_session: bool = False
 
 
-class Access:
+class PageAuthenticator:
     """Authenticates requests to the status page.
 
     `now` returns the Unix time in seconds. While the token file is unreadable, all tokens are rejected.
@@ -51,52 +51,52 @@ class Access:
     """
 
     def __init__(
-        self, page: PageSection, now: Callable[[], float], *, token_lost: Callable[[ConfigError], object]
+        self, page: PageSection, now: Callable[[], float], *, on_token_error: Callable[[ConfigError], object]
     ) -> None:
-        self.asks_for_token = page.token_file is not None
-        self.is_open = page.token_file is None and page.proxy is None
+        self.accepts_token = page.token_file is not None
+        self.allows_anonymous = page.token_file is None and page.proxy is None
         """Whether no authentication is needed, because the page is on loopback."""
         self._page = page
         self._now = now
-        self._token_lost = token_lost
+        self._on_token_error = on_token_error
         self._has_token = True
-        self._trusted = [ip_network(text) for text in page.proxy.trusted_addresses] if page.proxy else []
+        self._trusted_networks = [ip_network(text) for text in page.proxy.trusted_addresses] if page.proxy else []
 
-    def is_addressed_to_us(self, host: str) -> bool:
+    def is_host_allowed(self, host: str) -> bool:
         """Return whether the Host header is acceptable. A page without authentication accepts only loopback names."""
         name = host.rpartition(":")[0] if host.rpartition(":")[2].isdecimal() else host
         name = name.strip("[]").lower()
-        if not self.is_open or name in _LOOPBACK_NAMES:
+        if not self.allows_anonymous or name in _LOOPBACK_NAMES:
             return True
         try:
             return ip_address(name).is_loopback
         except ValueError:
             return False
 
-    def visitor(self, connection: HTTPConnection) -> Visitor | None:
+    def authenticate(self, connection: HTTPConnection) -> Visitor | None:
         """Return the authenticated visitor, or None if access is denied."""
-        if self.is_open:
+        if self.allows_anonymous:
             return Visitor()
-        if (name := self._vouched(connection)) is not None:
+        if (name := self._proxy_user(connection)) is not None:
             return Visitor(name)
-        token = self._token()
+        token = self._current_token()
         if token is None:
             return None
         scheme, _, submitted = connection.headers.get("authorization", "").partition(" ")
-        if scheme.lower() == "bearer" and _same(submitted.strip(), token):
+        if scheme.lower() == "bearer" and _tokens_match(submitted.strip(), token):
             return Visitor()
-        cookie = connection.cookies.get(COOKIE, "")
-        return Visitor(has_session=True) if self._is_session(cookie, token) else None
+        cookie = connection.cookies.get(SESSION_COOKIE, "")
+        return Visitor(has_session=True) if self._is_valid_session(cookie, token) else None
 
-    def session_for(self, said: str) -> str | None:
+    def create_session(self, submitted: str) -> str | None:
         """Return a new session cookie value, or None if the submitted token is incorrect."""
-        token = self._token()
-        if token is None or not _same(said.strip(), token):
+        token = self._current_token()
+        if token is None or not _tokens_match(submitted.strip(), token):
             return None
         expires_at = str(int(self._now()) + SESSION_SECONDS)
-        return f"{expires_at}.{_seal(expires_at, token)}"
+        return f"{expires_at}.{_sign_session(expires_at, token)}"
 
-    def is_behind_tls(self, connection: HTTPConnection) -> bool:
+    def uses_tls(self, connection: HTTPConnection) -> bool:
         """Return whether the browser connected over TLS, either directly or through a proxy.
 
         The X-Forwarded-Proto header does not need to be trusted. A forged value only results in a secure cookie that
@@ -104,20 +104,20 @@ class Access:
         """
         return "https" in (connection.url.scheme, connection.headers.get("x-forwarded-proto", ""))
 
-    def check(self) -> None:
+    def validate_token_file(self) -> None:
         """Raise ConfigError if a token file is configured but unusable."""
         if self._page.token_file is not None:
             read_token(self._page.token_file)
 
-    def _vouched(self, connection: HTTPConnection) -> str | None:
+    def _proxy_user(self, connection: HTTPConnection) -> str | None:
         proxy = self._page.proxy
-        if proxy is None or not self._is_trusted(connection):
+        if proxy is None or not self._is_from_trusted_proxy(connection):
             return None
         # Reject duplicate headers, because the client may have supplied one of them.
         names = connection.headers.getlist(proxy.user_header)
         return names[0][:100] if len(names) == 1 and names[0].strip() else None
 
-    def _is_trusted(self, connection: HTTPConnection) -> bool:
+    def _is_from_trusted_proxy(self, connection: HTTPConnection) -> bool:
         if connection.client is None:
             return False
         try:
@@ -125,9 +125,9 @@ class Access:
         except ValueError:
             return False
         mapped = getattr(address, "ipv4_mapped", None) or address
-        return any(mapped in network for network in self._trusted)
+        return any(mapped in network for network in self._trusted_networks)
 
-    def _token(self) -> str | None:
+    def _current_token(self) -> str | None:
         """Return the current token, or None if no token is configured or the file is unusable."""
         if self._page.token_file is None:
             return None
@@ -135,17 +135,17 @@ class Access:
             token = read_token(self._page.token_file)
         except ConfigError as error:
             if self._has_token:
-                self._token_lost(error)
+                self._on_token_error(error)
             self._has_token = False
             return None
         self._has_token = True
         return token
 
-    def _is_session(self, cookie: str, token: str) -> bool:
+    def _is_valid_session(self, cookie: str, token: str) -> bool:
         expires_at, _, signature = cookie.partition(".")
         if not (expires_at.isascii() and expires_at.isdecimal() and len(expires_at) <= 12):
             return False
-        return hmac.compare_digest(signature.encode(), _seal(expires_at, token).encode()) and self._now() < int(
+        return hmac.compare_digest(signature.encode(), _sign_session(expires_at, token).encode()) and self._now() < int(
             expires_at
         )
 
@@ -154,7 +154,7 @@ def read_token(file: Path) -> str:
     """Read the token from a file. Raises ConfigError if the file is unreadable or the token is invalid or too short."""
     try:
         with file.open("rb") as stream:
-            token = as_utf8(stream.read(4 * _LONGEST_TOKEN)).decode().strip()
+            token = as_utf8(stream.read(4 * _MAX_TOKEN_LENGTH)).decode().strip()
     except (OSError, UnicodeDecodeError) as error:
         reason = getattr(error, "strerror", None) or "not a text file"
         step = ""
@@ -163,19 +163,19 @@ def read_token(file: Path) -> str:
                 "Make the file readable by this process. To see its permissions, run:",
                 ShellCommand(f"ls -l {shlex.quote(str(file))}"),
             )
-        raise _unusable(file, f"cannot read the token file: {reason}", step) from error
-    if len(token) > _LONGEST_TOKEN or not (token.isprintable() and token.isascii()):
-        raise _unusable(file, "the token must be a single line of ASCII characters")
-    if len(token) < _SHORTEST_TOKEN:
-        raise _unusable(
+        raise _token_error(file, f"cannot read the token file: {reason}", step) from error
+    if len(token) > _MAX_TOKEN_LENGTH or not (token.isprintable() and token.isascii()):
+        raise _token_error(file, "the token must be a single line of ASCII characters")
+    if len(token) < _MIN_TOKEN_LENGTH:
+        raise _token_error(
             file,
-            f"the token is too short: it has {count(len(token), 'character')}, and at least {_SHORTEST_TOKEN} are "
+            f"the token is too short: it has {format_count(len(token), 'character')}, and at least {_MIN_TOKEN_LENGTH} are "
             "required",
         )
     return token
 
 
-def _unusable(file: Path, message: str, next_step: str = "") -> ConfigError:
+def _token_error(file: Path, message: str, next_step: str = "") -> ConfigError:
     return ConfigError(
         message,
         subject=f"page.token_file {file}",
@@ -184,11 +184,11 @@ def _unusable(file: Path, message: str, next_step: str = "") -> ConfigError:
     )
 
 
-def _same(submitted: str, token: str) -> bool:
+def _tokens_match(submitted: str, token: str) -> bool:
     """Compare two tokens in constant time. Hashing them first also hides their lengths."""
     return hmac.compare_digest(sha256(submitted.encode()).digest(), sha256(token.encode()).digest())
 
 
-def _seal(expires_at: str, token: str) -> str:
+def _sign_session(expires_at: str, token: str) -> str:
     key = sha256(b"etcd-dr status page session\0" + token.encode()).digest()
     return hmac.new(key, expires_at.encode(), sha256).hexdigest()

@@ -45,9 +45,9 @@ def cluster_document(state: ClusterState, leadership: Leadership, *, now: dateti
     summary = _summary_document(state, readiness)
     changes = state.known_changes(now)
     recovery = state.recovery.value
-    snapshots = state.catalogue.snapshots if state.catalogue else ()
-    unsigned = state.catalogue.unsigned if state.catalogue else ()
-    drills = state.catalogue.drills if state.catalogue else ()
+    snapshots = state.catalog.snapshots if state.catalog else ()
+    unsigned = state.catalog.unsigned if state.catalog else ()
+    drills = state.catalog.drills if state.catalog else ()
 
     return ClusterDetailDocument(
         at=now,
@@ -68,7 +68,7 @@ def cluster_document(state: ClusterState, leadership: Leadership, *, now: dateti
         ),
         store=StoreStatusDocument(
             name=state.store,
-            read_at=state.catalogue_read_at,
+            read_at=state.catalog_read_at,
             failure=None if state.store_failure is None else FailureDocument.of(state.store_failure),
             put_if_absent=None if state.guarantees is None else state.guarantees.put_if_absent,
         ),
@@ -86,7 +86,7 @@ def cluster_document(state: ClusterState, leadership: Leadership, *, now: dateti
 def _summary_document(state: ClusterState, readiness: Readiness) -> ClusterSummaryDocument:
     return ClusterSummaryDocument(
         cluster=state.cluster,
-        recoverable=readiness.answer,
+        recoverable=readiness.verdict,
         summary=readiness.summary,
         as_of=readiness.as_of,
         quorum=None if state.report is None else state.report.quorum.verdict,
@@ -118,9 +118,9 @@ def _replica_document(leadership: Leadership, cluster: str) -> ReplicaStatusDocu
     status = leadership_status(leadership, cluster)
     return ReplicaStatusDocument(
         mode=leadership.mode.value,
-        name=leadership.me or None,
+        name=leadership.replica_name or None,
         leads=None if status is None else status.leads,
         holder=status.holder if status is not None and status.holder else None,
         term=None if status is None else status.fencing,
-        silence=leadership.silence or None,
+        silence=leadership.unavailable_reason or None,
     )

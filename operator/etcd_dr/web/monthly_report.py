@@ -15,16 +15,16 @@ from typing import Any
 from markupsafe import Markup
 
 from etcd_dr.domain.readiness.report import Month, MonthlyReport, ReportOrigin
-from etcd_dr.domain.readiness.rpo_history import Stretch
-from etcd_dr.domain.snapshots.proof import ProofResult
-from etcd_dr.web.rendering import Bar, template
+from etcd_dr.domain.readiness.rpo_history import RpoGap
+from etcd_dr.domain.snapshots.verification import VerificationResult
+from etcd_dr.web.rendering import TimelineBar, load_template
 
-_MOST_GAPS = 8
-_MOST_DRILLS = 31
-_MOST_ODD = 6
-_TICKS = (1, 5, 10, 15, 20, 25, 30)
+_MAX_GAPS = 8
+_MAX_DRILLS = 31
+_MAX_EXCLUDED_SNAPSHOTS = 6
+_TICK_DAYS = (1, 5, 10, 15, 20, 25, 30)
 _BAR_HEIGHT = 34
-_LEAST_WIDTH = 0.35
+_MIN_BAR_WIDTH_PERCENT = 0.35
 """The minimum width of a bar, which keeps an interval of a few minutes visible."""
 
 
@@ -37,73 +37,75 @@ def render_report(report: MonthlyReport, origin: ReportOrigin, *, file: str) -> 
         "Missing": report.vanished,
         "Unreadable": report.unreadable,
     }
-    report_template = template("report.html")
+    report_template = load_template("report.html")
     page = report_template.render(
         style=Markup(style),  # noqa: S704 - The style sheet is part of this package.
         report=report,
         origin=origin,
         file=file,
-        local_time=_Clock(report.month),
-        timeline=_line_of(report),
-        gaps=_cut(sorted(report.gaps, key=lambda gap: gap.length, reverse=True), _MOST_GAPS),
-        unknown=_cut(sorted(report.unknown, key=lambda gap: gap.length, reverse=True), _MOST_GAPS // 2),
-        drills=report.drills[:_MOST_DRILLS],
-        excluded=[(title, _cut(snapshots, _MOST_ODD)) for title, snapshots in excluded.items() if snapshots],
+        local_time=_ReportTimeFormatter(report.month),
+        timeline=_build_month_timeline(report),
+        gaps=_truncate(sorted(report.gaps, key=lambda gap: gap.length, reverse=True), _MAX_GAPS),
+        unknown=_truncate(sorted(report.unknown, key=lambda gap: gap.length, reverse=True), _MAX_GAPS // 2),
+        drills=report.drills[:_MAX_DRILLS],
+        excluded=[
+            (title, _truncate(snapshots, _MAX_EXCLUDED_SNAPSHOTS)) for title, snapshots in excluded.items() if snapshots
+        ],
     )
     return f"{page}\n"  # An editor could add a missing final newline, which would invalidate the signature.
 
 
 @dataclass(frozen=True, slots=True)
-class Part:
+class TruncatedList:
     """The first items of a list, and the number of omitted items. Time intervals are shown in chronological order."""
 
     shown: Sequence[Any]
     omitted: int
 
 
-def _cut(items: Sequence[Any], limit: int) -> Part:
+def _truncate(items: Sequence[Any], limit: int) -> TruncatedList:
     shown = items[:limit]
-    if shown and isinstance(shown[0], Stretch):
-        shown = sorted(shown, key=lambda gap: gap.begin)
-    return Part(shown, len(items) - len(shown))
+    if shown and isinstance(shown[0], RpoGap):
+        shown = sorted(shown, key=lambda gap: gap.start)
+    return TruncatedList(shown, len(items) - len(shown))
 
 
-class _Clock:
+class _ReportTimeFormatter:
     """Formats timestamps in the report's time zone. The zone is shown if its UTC offset changes during the month."""
 
     def __init__(self, month: Month) -> None:
         self._month = month
-        start = month.local(month.begin)
+        start = month.local(month.start)
         end = month.local(month.end)
         self._zone = " %Z" if start.utcoffset() != end.utcoffset() else ""
 
-    def __call__(self, moment: datetime) -> str:
-        local = self._month.local(moment)
+    def __call__(self, timestamp: datetime) -> str:
+        local = self._month.local(timestamp)
         year = "" if local.year == self._month.year else " %Y"
         return f"{local.day} {local.strftime(f'%b{year} %H:%M{self._zone}')}"
 
-    def day(self, moment: datetime) -> str:
+    def day(self, timestamp: datetime) -> str:
         """Format a timestamp in full, including the year and the time zone."""
-        local = self._month.local(moment)
+        local = self._month.local(timestamp)
         return f"{local.day} {local.strftime('%B %Y, %H:%M %Z')}"
 
 
-def _line_of(report: MonthlyReport) -> dict[str, Any]:
+def _build_month_timeline(report: MonthlyReport) -> dict[str, Any]:
     month = report.month
-    local_time = _Clock(report.month)
-    span = month.end - month.begin
+    local_time = _ReportTimeFormatter(report.month)
+    span = month.end - month.start
 
     def position(start: datetime, end: datetime) -> tuple[float, float]:
-        start = max(start, month.begin)
+        start = max(start, month.start)
         end = min(end, month.end)
-        x = round(100 * ((start - month.begin) / span), 2)
-        width = round(max(100 * ((end - start) / span), _LEAST_WIDTH), 2)
+        x = round(100 * ((start - month.start) / span), 2)
+        width = round(max(100 * ((end - start) / span), _MIN_BAR_WIDTH_PERCENT), 2)
         return min(x, 100 - width), width
 
-    def gap_bars(gaps: Iterable[Stretch], kind: str, description: str) -> Iterator[Bar]:
+    def gap_bars(gaps: Iterable[RpoGap], kind: str, description: str) -> Iterator[TimelineBar]:
         for gap in gaps:
-            yield Bar(
-                *position(gap.begin, gap.end), kind, f"{description}: {local_time(gap.begin)} to {local_time(gap.end)}"
+            yield TimelineBar(
+                *position(gap.start, gap.end), kind, f"{description}: {local_time(gap.start)} to {local_time(gap.end)}"
             )
 
     max_per_day = max((day.taken for day in report.days), default=0) or 1
@@ -111,20 +113,22 @@ def _line_of(report: MonthlyReport) -> dict[str, Any]:
     bars = []
     for day, (start, end) in zip(report.days, days, strict=True):
         x, width = position(start, end)
-        for number, kind in ((day.taken, "unproven"), (day.proven, "proven")):
+        for number, kind in ((day.taken, "unproven"), (day.verified, "proven")):
             if number:
                 height = round(_BAR_HEIGHT * number / max_per_day, 1)
-                text = f"{local_time(start).rsplit(' ', 1)[0]}: {day.taken} taken, {day.proven} verified"
-                bars.append(Bar(x + 0.3, round(width - 0.6, 2), kind, text, _BAR_HEIGHT - height, height))
-    covered = [Bar(*position(report.since, report.until), "held", "covered")] if report.since is not None else []
+                text = f"{local_time(start).rsplit(' ', 1)[0]}: {day.taken} taken, {day.verified} verified"
+                bars.append(TimelineBar(x + 0.3, round(width - 0.6, 2), kind, text, _BAR_HEIGHT - height, height))
+    covered = (
+        [TimelineBar(*position(report.since, report.until), "held", "covered")] if report.since is not None else []
+    )
 
     marks = []
     # Failed drills come last so that they are drawn on top.
-    for drill in sorted(report.drills, key=lambda drill: drill.result is ProofResult.FAILED):
-        x = round(100 * ((drill.at - month.begin) / span), 2)
+    for drill in sorted(report.drills, key=lambda drill: drill.result is VerificationResult.FAILED):
+        x = round(100 * ((drill.at - month.start) / span), 2)
         icon = {"passed": "yes", "failed": "no"}.get(drill.result, "unknown")
         marks.append((x, icon, f"drill {drill.result}, {local_time(drill.at)}"))
-    ticks = [(position(start, end)[0], number) for number, (start, end) in enumerate(days, 1) if number in _TICKS]
+    ticks = [(position(start, end)[0], number) for number, (start, end) in enumerate(days, 1) if number in _TICK_DAYS]
     return {
         "max_per_day": max_per_day,
         "bars": bars,

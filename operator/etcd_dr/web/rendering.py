@@ -15,11 +15,11 @@ from typing import Any
 from jinja2 import Environment, PackageLoader, StrictUndefined, Template
 from markupsafe import Markup
 
-from etcd_dr.domain.clock_skew import is_ahead
-from etcd_dr.domain.text import age, duration, long_duration, plain, size
-from etcd_dr.domain.timestamps import time_document
+from etcd_dr.domain.clock_skew import is_in_future
+from etcd_dr.domain.text import escape_unprintable, format_age, format_duration, format_prose_duration, format_size
+from etcd_dr.domain.timestamps import format_rfc3339
+from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import ShellCommand, hint, hint_parts
-from etcd_dr.paste import Paste
 
 DASH = "\N{EN DASH}"
 _LABELS = {
@@ -38,24 +38,24 @@ def _environment() -> Environment:
         undefined=StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
-        finalize=_visible,
+        finalize=_escape_invisible,
         auto_reload=False,
     )
     environment.filters |= _FILTERS
     return environment
 
 
-def template(name: str) -> Template:
+def load_template(name: str) -> Template:
     """Return a template. Templates are compiled once per process and can be rendered from any thread."""
     return _environment().get_template(name)
 
 
-def commands(text: str, cluster: str = "") -> list[tuple[str, str]]:
+def split_hint(text: str, cluster: str = "") -> list[tuple[str, str]]:
     """Split a hint into (text, CSS class) pairs, adding the `--cluster` option to its commands.
 
     The class is `command` for a command and empty for a sentence.
     """
-    parts = hint_parts(Paste({"cluster": cluster or None}).completed(text))
+    parts = hint_parts(HintCompleter({"cluster": cluster or None}).complete(text))
     return [(part.text, "command") if isinstance(part, ShellCommand) else (f"{part} ", "") for part in parts]
 
 
@@ -69,64 +69,66 @@ def label(value: str) -> str:
     return _LABELS.get(value, value)
 
 
-def clock(timestamp: datetime | None) -> str:
+def format_to_minute(timestamp: datetime | None) -> str:
     """Format a timestamp like `2026-08-20 03:00 UTC`, or return `never` for None."""
     return "never" if timestamp is None else timestamp.astimezone(UTC).strftime("%Y-%m-%d %H:%M UTC")
 
 
-def second(timestamp: datetime) -> str:
+def format_to_second(timestamp: datetime) -> str:
     """Format a timestamp in the form that `--at` accepts, such as `2026-08-20 03:00:07`."""
     return timestamp.astimezone(UTC).strftime("%Y-%m-%d %H:%M:%S")
 
 
-def ago(timestamp: datetime, now: datetime) -> str:
+def format_relative_time(timestamp: datetime, now: datetime) -> str:
     """Format a relative time, such as `5m ago` or `in 5m`. The format must match page.js."""
-    text = age(timestamp, now=now)
+    text = format_age(timestamp, now=now)
     return text if text.startswith("in ") else f"{text} ago"
 
 
-def length(value: timedelta | float | None, formatter: Callable[[timedelta], str] = duration) -> str:
+def format_optional_duration(
+    value: timedelta | float | None, formatter: Callable[[timedelta], str] = format_duration
+) -> str:
     """Format a timedelta or a number of seconds, or return a dash for None."""
     if value is None:
         return DASH
     return formatter(value if isinstance(value, timedelta) else timedelta(seconds=value))
 
 
-def number(value: int | None) -> str:
+def format_number(value: int | None) -> str:
     """Format an integer without separators so that it can be pasted, or return a dash for None."""
     return DASH if value is None else str(value)
 
 
-def share(value: float | None) -> str:
+def format_percent(value: float | None) -> str:
     """Format a ratio as a percentage. A value below 1 is never rounded up to 100%."""
     if value is None:
         return DASH
     return "100 %" if value >= 1 else f"{min(round(value * 100, 2), 99.99):g} %"
 
 
-def _visible(value: Any) -> Any:
-    return plain(value) if isinstance(value, str) and not isinstance(value, Markup) else value
+def _escape_invisible(value: Any) -> Any:
+    return escape_unprintable(value) if isinstance(value, str) and not isinstance(value, Markup) else value
 
 
 _FILTERS: dict[str, Any] = {
     "label": label,
     "with_command": with_command,
-    "ago": ago,
-    "to_minute": clock,
-    "split_hint": commands,
-    "is_future": lambda timestamp, now: is_ahead(timestamp, now=now),
-    "duration": length,
-    "long_duration": partial(length, formatter=long_duration),
-    "rfc3339": time_document,
-    "number": number,
-    "to_second": second,
-    "percent": share,
-    "size": size,
+    "ago": format_relative_time,
+    "to_minute": format_to_minute,
+    "split_hint": split_hint,
+    "is_future": lambda timestamp, now: is_in_future(timestamp, now=now),
+    "duration": format_optional_duration,
+    "long_duration": partial(format_optional_duration, formatter=format_prose_duration),
+    "rfc3339": format_rfc3339,
+    "number": format_number,
+    "to_second": format_to_second,
+    "percent": format_percent,
+    "size": format_size,
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Bar:
+class TimelineBar:
     """A rectangle on a timeline. `x` and `width` are percentages, and `y` and `height` are pixels."""
 
     x: float

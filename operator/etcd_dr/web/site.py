@@ -32,18 +32,18 @@ from etcd_dr.operator.http_server import HttpServer
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.operator import Leadership
-from etcd_dr.web.access import COOKIE, SESSION_SECONDS, Access, Visitor
+from etcd_dr.web.access import SESSION_COOKIE, SESSION_SECONDS, PageAuthenticator, Visitor
 from etcd_dr.web.api import cluster_document, clusters_document, error_document
-from etcd_dr.web.rendering import template
-from etcd_dr.web.views import cluster_view, operation_words, overview, replica_view
+from etcd_dr.web.rendering import load_template
+from etcd_dr.web.views import cluster_view, describe_leadership, overview, replica_view
 
-_LONGEST_FORM_BYTES = 8192
+_MAX_FORM_BYTES = 8192
 
-_FREE = ("/static/", "/login")
+_PUBLIC_PATH_PREFIXES = ("/static/", "/login")
 _PAGES = ("overview.html", "cluster.html", "login.html", "message.html")
-_KINDS = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"}
-_FOREVER = "public, max-age=31536000, immutable"
-_HEADERS = {
+_ASSET_MEDIA_TYPES = {"page.css": "text/css", "page.js": "text/javascript", "icon.svg": "image/svg+xml"}
+_CACHE_FOREVER = "public, max-age=31536000, immutable"
+_SECURITY_HEADERS = {
     "content-security-policy": "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; "
     "connect-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'",
     "cross-origin-opener-policy": "same-origin",
@@ -56,24 +56,30 @@ _HEADERS = {
 }
 
 
-class Site:
+class StatusPageApp:
     """The ASGI application of the status page. It accepts request paths with or without the configured base path."""
 
     def __init__(
-        self, page: PageSection, board: StatusBoard, *, access: Access, leadership: Leadership, context: Context
+        self,
+        page: PageSection,
+        board: StatusBoard,
+        *,
+        authenticator: PageAuthenticator,
+        leadership: Leadership,
+        context: Context,
     ) -> None:
         self._base = page.base_path
         self._board = board
-        self._access = access
+        self._authenticator = authenticator
         self._leadership = leadership
         self._clock = context.clock
         self._events = context.events
-        self._assets = {name: (files("etcd_dr.web") / "static" / name).read_bytes() for name in _KINDS}
+        self._assets = {name: (files("etcd_dr.web") / "static" / name).read_bytes() for name in _ASSET_MEDIA_TYPES}
         # Each asset URL contains a content hash, so browsers can cache the asset until it changes.
-        self._marks = {name: sha256(body).hexdigest()[:12] for name, body in self._assets.items()}
-        addresses = {name: f"{self._base}/static/{name}?v={digest}" for name, digest in self._marks.items()}
-        self._shared = {"base": self._base, "assets": addresses, "version": __version__}
-        self._pages = {name: template(name) for name in _PAGES}  # Compile now to detect errors at startup.
+        self._asset_hashes = {name: sha256(body).hexdigest()[:12] for name, body in self._assets.items()}
+        addresses = {name: f"{self._base}/static/{name}?v={digest}" for name, digest in self._asset_hashes.items()}
+        self._template_globals = {"base": self._base, "assets": addresses, "version": __version__}
+        self._pages = {name: load_template(name) for name in _PAGES}  # Compile now to detect errors at startup.
         routes = [
             Route("/", self.overview),
             Route("/clusters/{name}", self.cluster),
@@ -83,7 +89,7 @@ class Site:
             Route("/logout", self.logout, methods=["POST"]),
             Route("/static/{name}", self.asset),
         ]
-        handlers: Any = {HTTPException: self.refused, Exception: self.failed}
+        handlers: Any = {HTTPException: self.handle_http_error, Exception: self.handle_unexpected_error}
         self._app = Starlette(routes=routes, exception_handlers=handlers)
         self._app.router.redirect_slashes = False
 
@@ -94,16 +100,16 @@ class Site:
         if self._base and (path == self._base or path.startswith(f"{self._base}/")):
             path = path[len(self._base) :] or "/"
         scope = {**scope, "path": path, "raw_path": path.encode(), "root_path": ""}
-        await self._admit(scope)(scope, receive, _with_headers(send))
+        await self._select_handler(scope)(scope, receive, _with_security_headers(send))
 
-    def _admit(self, scope: Scope) -> ASGIApp:
+    def _select_handler(self, scope: Scope) -> ASGIApp:
         """Return the router if the request is allowed, or an error response otherwise."""
         request = Request(scope)
-        if not self._access.is_addressed_to_us(request.headers.get("host", "")):
+        if not self._authenticator.is_host_allowed(request.headers.get("host", "")):
             text = "Without a token, the status page accepts only local host names, such as localhost."
-            return self._message(request, 421, "Host name not allowed", text)  # This prevents DNS rebinding.
-        visitor = self._access.visitor(request)
-        if visitor is None and not scope["path"].startswith(_FREE):
+            return self._error_response(request, 421, "Host name not allowed", text)  # This prevents DNS rebinding.
+        visitor = self._authenticator.authenticate(request)
+        if visitor is None and not scope["path"].startswith(_PUBLIC_PATH_PREFIXES):
             return self._unauthorized(request)
         scope["etcd_dr_visitor"] = visitor
         return self._app
@@ -111,10 +117,10 @@ class Site:
     def overview(self, request: Request) -> Response:
         now = self._clock.now()
         view = overview(self._board.all(), now=now)
-        return self._page(request, "overview.html", view=view, replica=replica_view(self._leadership), now=now)
+        return self._render_page(request, "overview.html", view=view, replica=replica_view(self._leadership), now=now)
 
     def cluster(self, request: Request) -> Response:
-        state = self._named(request)
+        state = self._requested_cluster(request)
         now = self._clock.now()
         number = request.query_params.get("page", "1")
         view = cluster_view(
@@ -123,42 +129,42 @@ class Site:
             range_name=request.query_params.get("range", ""),
             page=int(number) if number.isascii() and number.isdecimal() and len(number) < 7 else 1,
         )
-        leadership = operation_words(self._leadership, state.cluster)
+        leadership = describe_leadership(self._leadership, state.cluster)
         replica = replica_view(self._leadership, state.cluster)
-        return self._page(request, "cluster.html", view=view, leadership=leadership, replica=replica, now=now)
+        return self._render_page(request, "cluster.html", view=view, leadership=leadership, replica=replica, now=now)
 
     def clusters_json(self, _: Request) -> Response:
         return JSONResponse(clusters_document(self._board.all(), now=self._clock.now()).to_dict())
 
     def cluster_json(self, request: Request) -> Response:
-        state = self._named(request)
+        state = self._requested_cluster(request)
         return JSONResponse(cluster_document(state, self._leadership, now=self._clock.now()).to_dict())
 
     async def login(self, request: Request) -> Response:
         """Set a session cookie if the submitted token is correct."""
         if request.method != "POST":
             return RedirectResponse(f"{self._base}/", status_code=303)
-        session = self._access.session_for(await _said_token(request))
+        session = self._authenticator.create_session(await _read_form_token(request))
         if session is None:
             peer = request.client.host if request.client else ""
             self._events.emit("page.login_refused", level="warning", address=peer)
             return self._login_form(request, is_refused=True)
         response = RedirectResponse(f"{self._base}/", status_code=303)
-        response.set_cookie(COOKIE, session, max_age=SESSION_SECONDS, **self._cookie(request))
+        response.set_cookie(SESSION_COOKIE, session, max_age=SESSION_SECONDS, **self._cookie_attributes(request))
         return response
 
     def logout(self, request: Request) -> Response:
         response = RedirectResponse(f"{self._base}/", status_code=303)
-        response.delete_cookie(COOKIE, **self._cookie(request))
+        response.delete_cookie(SESSION_COOKIE, **self._cookie_attributes(request))
         return response
 
     def asset(self, request: Request) -> Response:
         name = request.path_params["name"]
         if name not in self._assets:
             raise HTTPException(404)
-        is_current_version = request.query_params.get("v") == self._marks[name]
-        headers = {"cache-control": _FOREVER if is_current_version else "no-cache"}
-        return Response(self._assets[name], media_type=_KINDS[name], headers=headers)
+        is_current_version = request.query_params.get("v") == self._asset_hashes[name]
+        headers = {"cache-control": _CACHE_FOREVER if is_current_version else "no-cache"}
+        return Response(self._assets[name], media_type=_ASSET_MEDIA_TYPES[name], headers=headers)
 
     def _unauthorized(self, request: Request) -> Response:
         if _wants_json(request):
@@ -170,72 +176,72 @@ class Site:
             return JSONResponse(error.to_dict(), status_code=401, headers={"www-authenticate": "Bearer"})
         return self._login_form(request)
 
-    async def refused(self, request: Request, error: Exception) -> Response:
+    async def handle_http_error(self, request: Request, error: Exception) -> Response:
         status = error.status_code if isinstance(error, HTTPException) else 500
         title, text = {
             404: ("Not found", "The page or cluster does not exist."),
             405: ("Method not allowed", "The status page is read-only."),
         }.get(status, ("Invalid request", "The request is invalid."))
         headers = dict(error.headers or {}) if isinstance(error, HTTPException) else {}
-        return self._message(request, status, title, text, headers)
+        return self._error_response(request, status, title, text, headers)
 
-    async def failed(self, request: Request, error: Exception) -> Response:
+    async def handle_unexpected_error(self, request: Request, error: Exception) -> Response:
         """Log an unexpected exception and return a 500 response."""
         self._events.emit("page.failed", level="error", error=f"{type(error).__name__}: {error}", path=request.url.path)
         text = (
             "This is a bug in etcd-dr. For details, search the operator's log for the event page.failed. To check "
             "the cluster without the status page, run `etcd-dr readiness`."
         )
-        return self._message(request, 500, "Internal server error", text)
+        return self._error_response(request, 500, "Internal server error", text)
 
-    def _named(self, request: Request) -> ClusterState:
+    def _requested_cluster(self, request: Request) -> ClusterState:
         name = request.path_params["name"]
         state = next((state for state in self._board.all() if state.cluster == name), None)
         if state is None:
             raise HTTPException(404)
         return state
 
-    def _page(self, request: Request, name: str, *, status_code: int = 200, **values: Any) -> Response:
+    def _render_page(self, request: Request, name: str, *, status_code: int = 200, **values: Any) -> Response:
         visitor: Visitor = request.scope.get("etcd_dr_visitor") or Visitor()
-        page = self._pages[name].render(self._shared, visitor=visitor, **values)
+        page = self._pages[name].render(self._template_globals, visitor=visitor, **values)
         return HTMLResponse(page, status_code=status_code)
 
     def _login_form(self, request: Request, *, is_refused: bool = False) -> Response:
-        response = self._page(
+        response = self._render_page(
             request,
             "login.html",
             status_code=401,
-            accepts_token=self._access.asks_for_token,
+            accepts_token=self._authenticator.accepts_token,
             is_refused=is_refused,
             now=self._clock.now(),
         )
         response.headers["www-authenticate"] = "Bearer"
         return response
 
-    def _message(
+    def _error_response(
         self, request: Request, status: int, title: str, text: str, headers: dict[str, str] | None = None
     ) -> Response:
         if _wants_json(request):
             return JSONResponse(error_document(f"page.{status}", text).to_dict(), status_code=status, headers=headers)
         values = {"title": title, "text": text, "now": self._clock.now()}
-        response = self._page(request, "message.html", status_code=status, **values)
+        response = self._render_page(request, "message.html", status_code=status, **values)
         response.headers.update(headers or {})
         return response
 
-    def _cookie(self, request: Request) -> dict[str, Any]:
+    def _cookie_attributes(self, request: Request) -> dict[str, Any]:
         return {
             "path": self._base or "/",
             "httponly": True,
             "samesite": "strict",
-            "secure": self._access.is_behind_tls(request),
+            "secure": self._authenticator.uses_tls(request),
         }
 
 
-def _with_headers(send: Send) -> Send:
+def _with_security_headers(send: Send) -> Send:
     async def send_with_headers(message: Message) -> None:
         if message["type"] == "http.response.start":
             headers = MutableHeaders(scope=message)
-            for name, value in _HEADERS.items():
+            for name, value in _SECURITY_HEADERS.items():
                 headers.setdefault(name, value)
             headers.setdefault("cache-control", "no-store")
         await send(message)
@@ -243,12 +249,12 @@ def _with_headers(send: Send) -> Send:
     return send_with_headers
 
 
-async def _said_token(request: Request) -> str:
+async def _read_form_token(request: Request) -> str:
     """Return the token from the login form, or an empty string if the form is malformed or has no token."""
     body = b""
     async for chunk in request.stream():
         body += chunk
-        if len(body) > _LONGEST_FORM_BYTES:
+        if len(body) > _MAX_FORM_BYTES:
             raise HTTPException(413)
     try:
         return parse_qs(body.decode("utf-8"), max_num_fields=5).get("token", [""])[0]
@@ -268,9 +274,11 @@ class StatusPage(HttpServer):
 
     def __init__(self, page: PageSection, board: StatusBoard, leadership: Leadership, context: Context) -> None:
         self._events = context.events
-        authenticator = Access(page, now=lambda: context.clock.now().timestamp(), token_lost=self._report_lost_token)
-        authenticator.check()
-        site = Site(page, board, access=authenticator, leadership=leadership, context=context)
+        authenticator = PageAuthenticator(
+            page, now=lambda: context.clock.now().timestamp(), on_token_error=self._report_lost_token
+        )
+        authenticator.validate_token_file()
+        site = StatusPageApp(page, board, authenticator=authenticator, leadership=leadership, context=context)
         super().__init__(site, page.listen, setting="page.listen", path=f"{page.base_path}/")
 
     def start(self) -> None:

@@ -10,12 +10,11 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 
-from etcd_dr.domain.changes.recording import KnownChanges
-from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.changes.recording import ChangeLogStatus
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import long_duration
-from etcd_dr.domain.text import moment as moment_words
-from etcd_dr.web.rendering import Bar, label
+from etcd_dr.domain.snapshots.verification import VerificationLevel
+from etcd_dr.domain.text import format_prose_duration, format_timestamp
+from etcd_dr.web.rendering import TimelineBar, label
 
 RANGES: dict[str, timedelta | None] = {
     "24h": timedelta(hours=24),
@@ -23,20 +22,20 @@ RANGES: dict[str, timedelta | None] = {
     "30d": timedelta(days=30),
     "all": None,
 }
-_MOST_MARKS = 500  # Only the newest marks are drawn.
-_ENOUGH = 12
-_STEPS = (
+_MAX_MARKS_PER_LANE = 500  # Only the newest marks are drawn.
+_MIN_VISIBLE_SNAPSHOTS = 12
+_TICK_INTERVALS = (
     *(timedelta(minutes=minutes) for minutes in (5, 15, 30)),
     *(timedelta(hours=hours) for hours in (1, 3, 6, 12)),
     *(timedelta(days=days) for days in (1, 2, 7, 14, 30, 90, 365)),
 )
-_MOST_TICKS = 6
-_LEAST_WIDTH = 1.2
+_MAX_TICKS = 6
+_MIN_BAR_WIDTH_PERCENT = 1.2
 """The minimum width of a bar, which keeps an interval of a few seconds visible."""
 
 
 @dataclass(frozen=True, slots=True)
-class Mark:
+class TimelineMark:
     """A labeled point on the timeline. `x` is a percentage of the width, and 100 is the current time."""
 
     x: float
@@ -48,11 +47,11 @@ class TimelineLane:
     """One row of the timeline. `kind` determines the row's label and the shape of its marks."""
 
     kind: str
-    marks: tuple[Mark, ...]
+    marks: tuple[TimelineMark, ...]
 
 
 @dataclass(frozen=True, slots=True)
-class Timeline:
+class RestorePointTimeline:
     """A timeline of a cluster's snapshots and change log.
 
     `hidden` is the number of snapshots that are older than the displayed range. `bars` lists the periods that the
@@ -61,22 +60,22 @@ class Timeline:
 
     range_name: str
     lanes: tuple[TimelineLane, ...]
-    ticks: tuple[Mark, ...]
+    ticks: tuple[TimelineMark, ...]
     hidden: int
-    bars: tuple[Bar, ...] = ()
+    bars: tuple[TimelineBar, ...] = ()
 
 
 def _default_range(snapshots: Sequence[Snapshot], now: datetime) -> str:
-    required = min(_ENOUGH, len(snapshots))
+    required = min(_MIN_VISIBLE_SNAPSHOTS, len(snapshots))
     for name, length in RANGES.items():
         if length and sum(now - snapshot.taken_at <= length for snapshot in snapshots) >= required:
             return name
     return "all"
 
 
-def timeline_of(
-    snapshots: Sequence[Snapshot], *, now: datetime, range_name: str, changes: KnownChanges | None = None
-) -> Timeline:
+def build_timeline(
+    snapshots: Sequence[Snapshot], *, now: datetime, range_name: str, changes: ChangeLogStatus | None = None
+) -> RestorePointTimeline:
     """Build the timeline. If `range_name` is not recognized, use the shortest range that has enough snapshots."""
     if range_name not in RANGES:
         range_name = _default_range(snapshots, now)
@@ -86,51 +85,60 @@ def timeline_of(
     span = (now - range_start).total_seconds()
     shown = [snapshot for snapshot in snapshots if range_start <= snapshot.taken_at]
 
-    def mark(timestamp: datetime, text: str) -> Mark:
-        return Mark(round(min(100.0, max(0.0, 100 * (timestamp - range_start).total_seconds() / span)), 2), text)
+    def mark(timestamp: datetime, text: str) -> TimelineMark:
+        return TimelineMark(
+            round(min(100.0, max(0.0, 100 * (timestamp - range_start).total_seconds() / span)), 2), text
+        )
 
     lanes = []
-    for kind in [*reversed([level.value for level in ProofLevel]), "unproven", "damaged", "unsigned"]:
-        marks = tuple(mark(snapshot.taken_at, _title(snapshot)) for snapshot in shown if kind_of(snapshot) == kind)[
-            -_MOST_MARKS:
-        ]
+    for kind in [*reversed([level.value for level in VerificationLevel]), "unproven", "damaged", "unsigned"]:
+        marks = tuple(
+            mark(snapshot.taken_at, _snapshot_tooltip(snapshot))
+            for snapshot in shown
+            if snapshot_lane(snapshot) == kind
+        )[-_MAX_MARKS_PER_LANE:]
         if marks or kind in ("restorable", "consistent", "intact"):
             lanes.append(TimelineLane(kind, marks))
     ticks = tuple(mark(timestamp, text) for timestamp, text in _ticks(range_start, now))
-    return Timeline(
-        range_name, tuple(lanes), ticks, len(snapshots) - len(shown), tuple(_bars(changes, range_start, now))
+    return RestorePointTimeline(
+        range_name, tuple(lanes), ticks, len(snapshots) - len(shown), tuple(_change_log_bars(changes, range_start, now))
     )
 
 
-def _bars(changes: KnownChanges | None, range_start: datetime, now: datetime) -> Iterator[Bar]:
+def _change_log_bars(changes: ChangeLogStatus | None, range_start: datetime, now: datetime) -> Iterator[TimelineBar]:
     if changes is None:
         return
     span = now - range_start
-    covered = [("covered", period.since, period.until, "point-in-time recovery available") for period in changes.times]
+    covered = [
+        ("covered", period.since, period.until, "point-in-time recovery available") for period in changes.windows
+    ]
     gaps = [
-        ("gap", start, end, f"change log gap of {long_duration(end - start)} (only snapshots are available)")
+        ("gap", start, end, f"change log gap of {format_prose_duration(end - start)} (only snapshots are available)")
         for start, end in changes.gaps
     ]
     for kind, since, until, description in (*covered, *gaps):
         start = max(since, range_start)
         end = min(until, now)
         if start < end:
-            width = max(100 * ((end - start) / span), _LEAST_WIDTH)
+            width = max(100 * ((end - start) / span), _MIN_BAR_WIDTH_PERCENT)
             x = min(100 * ((start - range_start) / span), 100 - width)
-            yield Bar(
-                round(x, 2), round(width, 2), kind, f"{description} from {moment_words(since)} to {moment_words(until)}"
+            yield TimelineBar(
+                round(x, 2),
+                round(width, 2),
+                kind,
+                f"{description} from {format_timestamp(since)} to {format_timestamp(until)}",
             )
 
 
-def _title(snapshot: Snapshot) -> str:
+def _snapshot_tooltip(snapshot: Snapshot) -> str:
     taken_at = snapshot.taken_at.astimezone(UTC)
-    return f"{taken_at:%Y-%m-%d %H:%M:%S} UTC, revision {snapshot.summary.revision}, {label(kind_of(snapshot))}"
+    return f"{taken_at:%Y-%m-%d %H:%M:%S} UTC, revision {snapshot.summary.revision}, {label(snapshot_lane(snapshot))}"
 
 
 def _ticks(range_start: datetime, now: datetime) -> list[tuple[datetime, str]]:
     """Return about six axis ticks at round times, as (timestamp, label) pairs."""
     span = now - range_start
-    step = next((interval for interval in _STEPS if span / interval <= _MOST_TICKS), _STEPS[-1])
+    step = next((interval for interval in _TICK_INTERVALS if span / interval <= _MAX_TICKS), _TICK_INTERVALS[-1])
     midnight = range_start.astimezone(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
     first = midnight + step * (1 + (range_start - midnight) // step)
     if step < timedelta(days=1):
@@ -139,13 +147,13 @@ def _ticks(range_start: datetime, now: datetime) -> list[tuple[datetime, str]]:
         time_format = "%d %b"
     else:
         time_format = "%Y"
-    timestamps = [first + step * number for number in range(_MOST_TICKS + 1)]
+    timestamps = [first + step * number for number in range(_MAX_TICKS + 1)]
     return [(timestamp, timestamp.strftime(time_format)) for timestamp in timestamps if timestamp < now - span * 0.04]
 
 
-def kind_of(snapshot: Snapshot) -> str:
+def snapshot_lane(snapshot: Snapshot) -> str:
     """Return the snapshot's timeline lane: `unsigned`, `damaged`, `unproven` or its verification level."""
-    if not snapshot.vouching.is_enough:
+    if not snapshot.signature.is_acceptable:
         return "unsigned"
     if snapshot.is_damaged:
         return "damaged"

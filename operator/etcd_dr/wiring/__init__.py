@@ -20,18 +20,18 @@ from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
 
 if TYPE_CHECKING:
-    from etcd_dr.adapters.kubernetes.encryption import OnClosed
+    from etcd_dr.adapters.kubernetes.encryption import OnDecryptionFailure
     from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
     from etcd_dr.config.model import KubernetesSection, NotificationSection, TrustSection
     from etcd_dr.config.target import Target
     from etcd_dr.ports.kubernetes import ObjectServer
     from etcd_dr.ports.operator import Leases, Notifier
-    from etcd_dr.workflows.objects.find import OpenValue
-    from etcd_dr.workflows.watched.store import WatchedStore
+    from etcd_dr.workflows.external_backups.store import ExternalBackupStore
+    from etcd_dr.workflows.objects.find import DecryptValue
 
 
 def open_store(
-    section: StoreSection, context: Context, trust: TrustSection | None, *, has_gaps: bool = False
+    section: StoreSection, context: Context, trust: TrustSection | None, *, allow_empty_segments: bool = False
 ) -> ObjectStore:
     """Open a store that signs and verifies records according to `trust`. The caller must close it.
 
@@ -55,8 +55,8 @@ def open_store(
             tokens=context.tokens,
             events=context.events,
             cancellation=context.cancellation,
-            is_awaited=context.is_awaited,
-            has_gaps=has_gaps,
+            is_awaited=context.fail_fast,
+            allow_empty_segments=allow_empty_segments,
         )
     else:
         raise AssertionError(f"no adapter for store type {section.kind}")
@@ -66,25 +66,27 @@ def open_store(
 
 def open_target_store(target: Target, context: Context) -> ObjectStore:
     """Open the target's store, including any external backups. The caller must close it."""
-    store = open_store(target.need_store(), context, target.trust)
-    return store if target.watched_store is None else with_watched_files(store, target, context)
+    store = open_store(target.require_store(), context, target.trust)
+    return store if target.watched_store is None else with_external_backups(store, target, context)
 
 
-def with_watched_files(store: ObjectStore, target: Target, context: Context) -> WatchedStore:
+def with_external_backups(store: ObjectStore, target: Target, context: Context) -> ExternalBackupStore:
     """Add the target's external backups to an open store. Closing the result also closes `store`."""
-    from etcd_dr.workflows.watched.store import WatchedFiles, WatchedStore
+    from etcd_dr.workflows.external_backups.store import ExternalBackupFiles, ExternalBackupStore
 
     section = target.watched_store
     if section is None:
         raise AssertionError("the cluster configuration has no `watch` section")
     may_grow = section.directory is not None
-    files = WatchedFiles(open_store(section, context, None, has_gaps=True), prefix=section.prefix, may_grow=may_grow)
-    return WatchedStore(store, files, layout_of(target.need_store(), target.name or ""))
+    files = ExternalBackupFiles(
+        open_store(section, context, None, allow_empty_segments=True), prefix=section.prefix, may_grow=may_grow
+    )
+    return ExternalBackupStore(store, files, layout_of(target.require_store(), target.name or ""))
 
 
 def make_signatures(trust: TrustSection | None, events: EventSink) -> Signatures:
     """Create the signer and verifier for stored records. The private key is read on first use."""
-    if trust is None or (trust.signing_key is None and not trust.is_asked_for):
+    if trust is None or (trust.signing_key is None and not trust.has_signers):
         return NO_SIGNATURES
     from etcd_dr.adapters.signatures import SshSignatures
 
@@ -130,7 +132,7 @@ def open_object_server(
     *,
     kubeconfig: Path,
     context: str | None,
-    acts_as: str | None,
+    impersonated_user: str | None,
     groups: Sequence[str],
     cancellation: Cancellation | None = None,
 ) -> ObjectServer:
@@ -144,16 +146,16 @@ def open_object_server(
     from etcd_dr.adapters.kubernetes.login import Impersonation, open_api
     from etcd_dr.adapters.kubernetes.objects import KubernetesObjects
 
-    impersonation = Impersonation(acts_as, tuple(groups)) if acts_as else None
+    impersonation = Impersonation(impersonated_user, tuple(groups)) if impersonated_user else None
     pause = CancellablePause(cancellation) if cancellation is not None else sleep
     return KubernetesObjects(open_api(kubeconfig=kubeconfig, context=context, impersonates=impersonation), pause=pause)
 
 
-def value_opener(encryption_config: Path, on_closed: OnClosed | None = None) -> OpenValue:
+def load_value_decryptor(encryption_config: Path, on_closed: OnDecryptionFailure | None = None) -> DecryptValue:
     """Return a function that decrypts values with the given EncryptionConfiguration.
 
     The optional callback is notified of each value that cannot be decrypted.
     """
     from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 
-    return read_encryption_config(encryption_config, on_closed=on_closed).open
+    return read_encryption_config(encryption_config, on_failure=on_closed).decrypt

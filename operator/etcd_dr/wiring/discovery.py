@@ -16,7 +16,7 @@ from etcd_dr.adapters.connections import Endpoint, TunneledEtcd, parse_endpoint
 from etcd_dr.adapters.platforms import open_nodes
 from etcd_dr.adapters.platforms.client_certificate import ClientTls, read_client_tls
 from etcd_dr.adapters.platforms.detection import detect_setup
-from etcd_dr.adapters.platforms.shell import Shell, SshShell, Visit
+from etcd_dr.adapters.platforms.shell import NodeSession, Shell, SshShell
 from etcd_dr.adapters.platforms.ssh_tunnel import SshTunnel, allows_forwarding, try_direct_connection
 from etcd_dr.adapters.platforms.this_host import is_container, open_shell
 from etcd_dr.boltdb.single_pages import PeekFailed
@@ -31,13 +31,13 @@ from etcd_dr.config.connections import (
 )
 from etcd_dr.config.target import Target
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.members.urls import is_loopback, place_of
+from etcd_dr.domain.members.urls import is_loopback, url_host_port
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, NodeSetup, node_name, preferred_url, routable_hosts
-from etcd_dr.domain.text import host_and_port
+from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import ConfigError, EtcdError, NodeError
 from etcd_dr.ports.context import Context
 from etcd_dr.wiring.members import connect_etcd
-from etcd_dr.workflows.nodes.discover import Discovery
+from etcd_dr.workflows.nodes.discover import NodeDiscoveryResult
 
 WithEndpoints = Callable[[Sequence[str]], Target]
 """Returns the target as if the user had also specified these endpoints."""
@@ -82,7 +82,7 @@ class ClusterDetector:
 
     def inspect(self, node: DiscoveredNode) -> DiscoveredNode:
         try:
-            setup = detect_setup(self._visit(node))
+            setup = detect_setup(self._start_session(node))
         except NodeError as error:
             return replace(node, error=error)
         return node.with_setup(setup) if isinstance(setup, NodeSetup) else replace(node, server=setup)
@@ -97,7 +97,7 @@ class ClusterDetector:
         return [Member(0, name, urls, ()) for name, urls in node.setup.launch.initial_members.items()]
 
     def member_lists(self, nodes: Sequence[DiscoveredNode]) -> Sequence[Sequence[Member]]:
-        etcd = self._etcd_target(Discovery(tuple(nodes))).etcd
+        etcd = self._etcd_target(NodeDiscoveryResult(tuple(nodes))).etcd
         if etcd is None:
             return ()
         connector = connect_etcd(etcd, self._context)
@@ -112,7 +112,7 @@ class ClusterDetector:
         with ThreadPoolExecutor(_PARALLEL_CONNECTIONS, thread_name_prefix="member-list") as pool:
             return [members for members in pool.map(query, etcd.endpoints) if members]
 
-    def target_for(self, discovery: Discovery, *, adds_endpoints: bool = True) -> Target:
+    def target_for(self, discovery: NodeDiscoveryResult, *, adds_endpoints: bool = True) -> Target:
         """Return the target with the discovered nodes, at least one of which must have a detected etcd setup.
 
         If `adds_endpoints` is set, an endpoint is added for each member that has no configured endpoint. Raises
@@ -135,13 +135,13 @@ class ClusterDetector:
                 unreachable.append(endpoint.url)
         return unreachable
 
-    def _etcd_target(self, discovery: Discovery) -> Target:
+    def _etcd_target(self, discovery: NodeDiscoveryResult) -> Target:
         endpoints = self._endpoints(discovery)
         if not endpoints:
             return self._target
         target = self._target if self._configured_endpoints else self._with_endpoints(endpoints)
         settings: dict[str, Any] = {"endpoints": tuple(endpoints)}
-        etcd = target.need_etcd()
+        etcd = target.require_etcd()
         if any(url.startswith("https:") for url in endpoints) and None in (etcd.cacert, etcd.cert):
             tls = self._client_tls(discovery.nodes)
             if etcd.cacert is None:
@@ -150,7 +150,7 @@ class ClusterDetector:
                 settings |= {"cert": tls.cert, "key": tls.key}
         return target.replace(etcd=self._with_tunnels(etcd.model_copy(update=settings), discovery.nodes))
 
-    def _endpoints(self, discovery: Discovery) -> list[str]:
+    def _endpoints(self, discovery: NodeDiscoveryResult) -> list[str]:
         """Return the configured endpoints, and one client URL for each member that they do not cover."""
         endpoints = list(self._configured_endpoints)
         configured_hosts = set(routable_hosts(endpoints))
@@ -159,13 +159,15 @@ class ClusterDetector:
         for node in discovery.nodes:
             if configured_hosts & {node.address, *node.hosts} or (node.is_local and is_local_configured):
                 continue
-            member_urls = [preferred_url(member.client_urls) for member in discovery.members if node.runs(member)]
+            member_urls = [
+                preferred_url(member.client_urls) for member in discovery.members if node.runs_member(member)
+            ]
             if (endpoint := _endpoint_of(node)) is not None:
                 endpoints.append(endpoint.url)
             elif not any(member_urls) and known_urls:
                 # Client URLs in the store are not trusted. Assume that the node uses the same port as the others.
                 example = urlsplit(known_urls[0])
-                endpoints.append(f"{example.scheme}://{host_and_port(node.address, example.port or 2379)}")
+                endpoints.append(f"{example.scheme}://{join_host_port(node.address, example.port or 2379)}")
             endpoints += [url for url in member_urls if url and (endpoint is None or len(member_urls) > 1)]
         return list(dict.fromkeys(endpoints))
 
@@ -176,7 +178,7 @@ class ClusterDetector:
                 with suppress(NodeError):
                     now = self._context.clock.now()
                     files = node.setup.client_files
-                    self._tls = read_client_tls(self._visit(node), files, is_local=node.is_local, now=now)
+                    self._tls = read_client_tls(self._start_session(node), files, is_local=node.is_local, now=now)
         return self._tls or ClientTls()
 
     def _with_tunnels(self, etcd: EtcdSection, nodes: Sequence[DiscoveredNode]) -> EtcdSection:
@@ -196,7 +198,7 @@ class ClusterDetector:
             return etcd
 
         def tunnel_to(endpoint: Endpoint) -> SshTunnel | None:
-            shell = shells.get(place_of(endpoint.url)[0])
+            shell = shells.get(url_host_port(endpoint.url)[0])
             return SshTunnel(shell, endpoint) if shell is not None else None
 
         return TunneledEtcd.model_construct({*etcd.model_fields_set}, **dict(etcd), tunnel_to=tunnel_to)
@@ -230,8 +232,8 @@ class ClusterDetector:
             return section.model_copy(update={"systemd": SystemdSection(unit=setup.location)})
         return section.model_copy(update={"static_pod": StaticPodSection(manifests_dir=setup.location)})
 
-    def _visit(self, node: DiscoveredNode) -> Visit:
-        return Visit.begin(self._shell(node), deadline=_NODE_SECONDS)
+    def _start_session(self, node: DiscoveredNode) -> NodeSession:
+        return NodeSession.start(self._shell(node), deadline=_NODE_SECONDS)
 
     def _shell(self, node: DiscoveredNode) -> Shell:
         if node.address not in self._shells:

@@ -23,7 +23,7 @@ from etcd_dr.config.fields import Section
 from etcd_dr.config.target import Target
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.nodes.talos import TalosRole
-from etcd_dr.domain.snapshots.tripwire import TripwireTerms
+from etcd_dr.domain.snapshots.mass_deletion import MassDeletionThresholds
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import (
     ConfigError,
@@ -33,25 +33,27 @@ from etcd_dr.errors import (
 )
 from etcd_dr.ports.context import Clock, Context
 from etcd_dr.ports.etcd import EtcdConnector, MemberProbe
+from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
-from etcd_dr.ports.machine import ScratchSpace
 
 if TYPE_CHECKING:
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
-    from etcd_dr.adapters.kubernetes.members import SetMembers
+    from etcd_dr.adapters.kubernetes.members import StatefulSetMembers
     from etcd_dr.adapters.talos.members import TalosNodes
     from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
     from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
     from etcd_dr.domain.nodes.report import NodeAccess
     from etcd_dr.domain.nodes.statefulset import StatefulSetReport
     from etcd_dr.ports.control_plane import ControlPlane
-    from etcd_dr.workflows.health.check_health import HealthWatch
+    from etcd_dr.workflows.health.check_health import HealthMonitor
     from etcd_dr.workflows.health.count_keys import KeyCounter
     from etcd_dr.workflows.health.observe_cluster import ClusterObserver
     from etcd_dr.workflows.health.observe_pods import PodsObserver
-    from etcd_dr.workflows.nodes.examine import EtcdLook
+    from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
 
-_ROUND_SHARE = 0.8  # The share of the `doctor` timeout that the health check may use. A late result would be discarded.
+_HEALTH_CHECK_SHARE = (
+    0.8  # The share of the `doctor` timeout that the health check may use. A late result would be discarded.
+)
 _FORWARDED_SECONDS = 8.0
 
 
@@ -62,14 +64,14 @@ def connect_etcd(section: EtcdSection, context: Context) -> GrpcEtcdConnector:
     return GrpcEtcdConnector(section, clock=context.clock)
 
 
-def talos_nodes(section: TalosSection, context: Context, *, shares: bool = False) -> TalosNodes:
+def talos_nodes(section: TalosSection, context: Context, *, shares_connections: bool = False) -> TalosNodes:
     """Return the Talos control-plane nodes without connecting to them.
 
     If `shares_connections` is set, concurrent requests to a node use a single connection.
     """
     from etcd_dr.adapters.talos.members import TalosNodes
 
-    return TalosNodes(section, clock=context.clock, shares=shares)
+    return TalosNodes(section, clock=context.clock, share_connections=shares_connections)
 
 
 def connect_members(
@@ -81,7 +83,7 @@ def connect_members(
     a member can serve a snapshot even if Talos denies access to its status. The health check reports the denial.
     """
     if target.talos is None:
-        return connect_etcd(target.need_etcd(), context)
+        return connect_etcd(target.require_etcd(), context)
     from etcd_dr.adapters.talos.members import TalosConnector
 
     etcd = connect_etcd(target.etcd, context) if target.etcd is not None else None
@@ -106,13 +108,13 @@ def make_scratch(target: Target) -> ScratchSpace:
     return DirectoryScratch(target.scratch_dir or Path(tempfile.gettempdir()))
 
 
-class NoMembers:
+class EmptyClusterObserver:
     """A stand-in observer for a cluster that has external backups but no etcd or Talos endpoints."""
 
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
 
-    def observe(self, *, looks_at_peers: bool = True) -> Observation:  # noqa: ARG002 - matches ClusterObserver
+    def observe(self, *, probe_peers: bool = True) -> Observation:  # noqa: ARG002 - matches ClusterObserver
 
         return Observation(self.clock.now(), ())
 
@@ -130,14 +132,14 @@ def cluster_observer(
     if target.talos is not None:
         from etcd_dr.adapters.talos.members import TalosMemberProbe
 
-        nodes = nodes or talos_nodes(target.talos, context, shares=True)
+        nodes = nodes or talos_nodes(target.talos, context, shares_connections=True)
         probe = TalosMemberProbe(nodes)
     else:
         from etcd_dr.adapters.member_probe import HttpMemberProbe
 
-        probe = HttpMemberProbe(target.need_etcd(), clock=context.clock)
+        probe = HttpMemberProbe(target.require_etcd(), clock=context.clock)
     options = ObserveOptions(
-        deadline_seconds=patience(target, target.health, "timeout"),
+        deadline_seconds=member_timeout_seconds(target, target.health, "timeout"),
         connects_slowly=_is_forwarded(target),
         http_urls=target.health.http_urls,
         total_seconds=total_seconds,
@@ -145,28 +147,28 @@ def cluster_observer(
     return ClusterObserver(connect_members(target, context, nodes=nodes), probe, clock=context.clock, options=options)
 
 
-def _in_pods(target: Target) -> SetMembers | None:
-    from etcd_dr.adapters.member_routing import members_in_pods
+def _pod_members(target: Target) -> StatefulSetMembers | None:
+    from etcd_dr.adapters.member_routing import statefulset_members
 
-    return members_in_pods(target.etcd) if target.etcd is not None else None
+    return statefulset_members(target.etcd) if target.etcd is not None else None
 
 
-def need_statefulset(target: Target) -> None:
+def require_statefulset(target: Target) -> None:
     """Raise ConfigError or MemberNotAsked if etcd runs in pods and their StatefulSet cannot be found.
 
     This prevents a mistyped name from being reported as a lost cluster.
     """
-    if (pods := _in_pods(target)) is not None:
-        pods.need_set()
+    if (pods := _pod_members(target)) is not None:
+        pods.raise_if_undiscovered()
 
 
 def _is_forwarded(target: Target) -> bool:
     from etcd_dr.adapters.connections import TunneledEtcd
 
-    return isinstance(target.etcd, TunneledEtcd) or ((pods := _in_pods(target)) is not None and pods.is_forwarded)
+    return isinstance(target.etcd, TunneledEtcd) or ((pods := _pod_members(target)) is not None and pods.is_forwarded)
 
 
-def patience(target: Target, section: Section, key: str) -> float:
+def member_timeout_seconds(target: Target, section: Section, key: str) -> float:
     """Return the timeout in the setting named `key`. The default is longer for tunneled connections."""
     timeout: timedelta = getattr(section, key)
     if key not in section.model_fields_set and _is_forwarded(target):
@@ -174,14 +176,14 @@ def patience(target: Target, section: Section, key: str) -> float:
     return timeout.total_seconds()
 
 
-def health_watch(target: Target, context: Context, *, cluster: str) -> HealthWatch:
+def make_health_monitor(target: Target, context: Context, *, cluster: str) -> HealthMonitor:
     """Return a monitor for repeated health checks of the cluster."""
-    from etcd_dr.workflows.health.check_health import HealthWatch
+    from etcd_dr.workflows.health.check_health import HealthMonitor
 
     has_only_backups = target.watch is not None and not target.has_members
-    return HealthWatch(
+    return HealthMonitor(
         cluster=cluster,
-        observer=NoMembers(context.clock) if has_only_backups else cluster_observer(target, context),
+        observer=EmptyClusterObserver(context.clock) if has_only_backups else cluster_observer(target, context),
         events=context.events,
         thresholds=Thresholds().with_overrides(target.health.thresholds),
         platform=target.runs_on,
@@ -206,13 +208,13 @@ def _pods_observer(target: Target, context: Context) -> PodsObserver | None:
     return PodsObserver(read, context.clock)
 
 
-def tripwire_terms(target: Target) -> TripwireTerms | None:
+def mass_deletion_thresholds(target: Target) -> MassDeletionThresholds | None:
     """Return the mass-deletion thresholds, or None if detection is disabled or another tool takes the snapshots."""
 
     section = target.tripwire
     if not section.enabled or target.watch is not None:
         return None
-    return TripwireTerms(section.fall_percent, section.min_keys, within=section.within, hold=section.hold)
+    return MassDeletionThresholds(section.fall_percent, section.min_keys, within=section.within, hold=section.hold)
 
 
 def key_counter(target: Target, context: Context) -> KeyCounter | None:
@@ -234,12 +236,12 @@ def with_machine_configs(target: Target, context: Context) -> Target:
 
     By default, machine configurations are backed up if encryption is enabled and the user has the Talos admin role.
     """
-    from etcd_dr.adapters.talos.talosconfig import own_certificate
+    from etcd_dr.adapters.talos.talosconfig import parse_client_identity
 
     section = target.talos
     if section is None or section.machine_configs is not None or not target.encryption.enabled:
         return target
-    is_admin = TalosRole.ADMIN in own_certificate(talos_nodes(section, context).context()).roles
+    is_admin = TalosRole.ADMIN in parse_client_identity(talos_nodes(section, context).context()).roles
     return replace(target, talos=section.model_copy(update={"machine_configs": is_admin}))
 
 
@@ -250,13 +252,15 @@ def open_control_plane(target: Target, context: Context) -> ControlPlane:
     """
     from etcd_dr.adapters.platforms import open_nodes
 
-    section = target.need_control_plane()
-    if section.in_pods is None:
+    section = target.require_control_plane()
+    if section.active_pods is None:
         return open_nodes(section, context.cancellation)
     from etcd_dr.adapters.platforms import pods
 
     control_plane = pods.open_nodes(section, context.cancellation)
-    control_plane.uses_port_forward = lambda: (members := _in_pods(target)) is not None and members.uses_port_forward()
+    control_plane.uses_port_forward = lambda: (
+        (members := _pod_members(target)) is not None and members.uses_port_forward()
+    )
     return control_plane
 
 
@@ -270,7 +274,7 @@ def node_access(target: Target, context: Context, *, starts_pods: bool = False) 
     from etcd_dr.workflows.nodes.access import check_node_access, check_talos_access
 
     try:
-        section = target.control_plane.in_pods if target.control_plane is not None else None
+        section = target.control_plane.active_pods if target.control_plane is not None else None
         if section is not None and not starts_pods:
             from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
 
@@ -289,13 +293,13 @@ def node_access(target: Target, context: Context, *, starts_pods: bool = False) 
     return ()
 
 
-def look_at_talos(
+def inspect_talos_nodes(
     target: Target,
     context: Context,
     *,
     nodes: Sequence[str],
     deadline: float,
-    stored: SnapshotFacts | None,
+    snapshot_facts: SnapshotFacts | None,
     with_health: bool = True,
 ) -> TalosObservation:
     """Inspect Talos nodes, and check the health of their members if `with_health` is set.
@@ -303,7 +307,7 @@ def look_at_talos(
     If `nodes` is empty, all known nodes are inspected. Raises ConfigError if Talos is not configured.
     """
     from etcd_dr.adapters.member_probe import SocketPortProbe
-    from etcd_dr.adapters.talos.talosconfig import own_certificate
+    from etcd_dr.adapters.talos.talosconfig import parse_client_identity
     from etcd_dr.workflows.nodes.examine import examine_talos
 
     def open_api(access: ApiAccess) -> ApiServer:
@@ -311,10 +315,10 @@ def look_at_talos(
 
         return open_api_server(access)
 
-    section = target.need_talos()
+    section = target.require_talos()
     all_nodes = talos_nodes(section, context)
-    addresses = [all_nodes.shown(node) for node in nodes] or all_nodes.nodes()
-    fleet = talos_nodes(section.model_copy(update={"nodes": tuple(addresses)}), context, shares=True)
+    addresses = [all_nodes.normalize_address(node) for node in nodes] or all_nodes.nodes()
+    fleet = talos_nodes(section.model_copy(update={"nodes": tuple(addresses)}), context, shares_connections=True)
     return examine_talos(
         fleet,
         addresses,
@@ -322,15 +326,17 @@ def look_at_talos(
         clock=context.clock,
         deadline=deadline,
         open_api=open_api,
-        roles=own_certificate(fleet.context()).roles,
-        etcd=_etcd_look(target, context, seconds=deadline, deadline=deadline, nodes=fleet) if with_health else None,
-        snapshots=stored,
-        is_whole=not nodes,
+        roles=parse_client_identity(fleet.context()).roles,
+        etcd=_make_health_check(target, context, seconds=deadline, deadline=deadline, nodes=fleet)
+        if with_health
+        else None,
+        snapshots=snapshot_facts,
+        is_complete=not nodes,
     )
 
 
-def look_at_hosts(
-    target: Target, context: Context, *, nodes: Sequence[str], deadline: float, stored: SnapshotFacts | None
+def inspect_hosts(
+    target: Target, context: Context, *, nodes: Sequence[str], deadline: float, snapshot_facts: SnapshotFacts | None
 ) -> HostsObservation:
     """Inspect nodes over ssh, and check the health of their members if etcd endpoints are configured.
 
@@ -338,49 +344,51 @@ def look_at_hosts(
     no nodes are configured, and UsageError if a selected node is unknown.
     """
     from etcd_dr.adapters.platforms import open_nodes
-    from etcd_dr.workflows.nodes.examine import choose_named, examine_hosts
+    from etcd_dr.workflows.nodes.examine import examine_hosts, select_nodes
 
-    need_statefulset(target)
-    section = target.need_control_plane()
+    require_statefulset(target)
+    section = target.require_control_plane()
     control_plane = open_nodes(section, context.cancellation)
-    chosen = choose_named(section.nodes or [NodeSection(name=node.name) for node in control_plane.nodes], nodes)
+    chosen = select_nodes(section.nodes or [NodeSection(name=node.name) for node in control_plane.nodes], nodes)
     return examine_hosts(
         [node for node in control_plane.nodes if not nodes or node.name in chosen],
         platform=control_plane.platform,
         clock=context.clock,
         deadline=deadline,
-        etcd=_etcd_look(target, context, seconds=patience(target, target.health, "timeout"), deadline=deadline)
+        etcd=_make_health_check(
+            target, context, seconds=member_timeout_seconds(target, target.health, "timeout"), deadline=deadline
+        )
         if target.etcd is not None
         else None,
-        snapshots=stored,
+        snapshots=snapshot_facts,
     )
 
 
-def look_at_silent(
+def inspect_unreachable_members(
     target: Target, context: Context, *, endpoints: Collection[str], names: Collection[str | None], deadline: float
 ) -> HostsObservation | TalosObservation:
     """Inspect the nodes of unreachable members, or all nodes if none matches by address or name.
 
     Raises ConfigError if no nodes are configured.
     """
-    from etcd_dr.workflows.nodes.examine import choose_silent
+    from etcd_dr.workflows.nodes.examine import select_unreachable_nodes
 
     if target.talos is not None:
-        return look_at_talos(
-            target, context, nodes=sorted(endpoints), deadline=deadline, stored=None, with_health=False
+        return inspect_talos_nodes(
+            target, context, nodes=sorted(endpoints), deadline=deadline, snapshot_facts=None, with_health=False
         )
-    nodes = choose_silent(target.need_control_plane().nodes, endpoints=endpoints, names=names)
-    return look_at_hosts(replace(target, etcd=None), context, nodes=nodes, deadline=deadline, stored=None)
+    nodes = select_unreachable_nodes(target.require_control_plane().nodes, endpoints=endpoints, names=names)
+    return inspect_hosts(replace(target, etcd=None), context, nodes=nodes, deadline=deadline, snapshot_facts=None)
 
 
-def _etcd_look(
+def _make_health_check(
     target: Target, context: Context, *, seconds: float, deadline: float, nodes: TalosNodes | None = None
-) -> EtcdLook:
+) -> EtcdCheckOptions:
     """Build the health check for `doctor`, which waits up to `seconds` per member and finishes before `deadline`."""
-    from etcd_dr.workflows.nodes.examine import EtcdLook
+    from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
 
-    total = _ROUND_SHARE * deadline
+    total = _HEALTH_CHECK_SHARE * deadline
     health = target.health.model_copy(update={"timeout": timedelta(seconds=min(seconds, total))})
     observer = cluster_observer(replace(target, health=health), context, total_seconds=total, nodes=nodes)
     thresholds = Thresholds().with_overrides(target.health.thresholds)
-    return EtcdLook(observer.observe, thresholds, CancellablePause(context.cancellation))
+    return EtcdCheckOptions(observer.observe, thresholds, CancellablePause(context.cancellation))

@@ -17,39 +17,39 @@ from etcd_dr.adapters.context import CancellablePause
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.nodes.surroundings import Difference
+from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ConfigError
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.control_plane import ControlPlane, SeenControlPlane
+from etcd_dr.ports.control_plane import ControlPlane, InspectableControlPlane
+from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer, EncryptionKey
-from etcd_dr.ports.machine import JournalStore
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.volumes import Volumes
 from etcd_dr.wiring.members import (
     cluster_observer,
     connect_etcd,
     connect_members,
-    need_statefulset,
     node_access,
     open_control_plane,
+    require_statefulset,
     talos_nodes,
 )
 from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_member_host, snapshot_limits
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.readiness.terms import readiness_terms, schedule_interval
+from etcd_dr.workflows.readiness.settings import readiness_settings, schedule_interval
 
 if TYPE_CHECKING:
     from etcd_dr.workflows.readiness.kit import KitPorts
+    from etcd_dr.workflows.recovery.execution import RecoveryLimits, RecoveryPorts
     from etcd_dr.workflows.recovery.plan import AssessPorts
     from etcd_dr.workflows.recovery.prerequisites import RestoreCheckPorts
-    from etcd_dr.workflows.recovery.work import RecoveryLimits, RecoveryPorts
 
 
 def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> KitPorts:
     """Return the dependencies for checking a break-glass kit. The decoder loads the private keys on demand."""
     from etcd_dr.adapters.identity_files import known_keys
-    from etcd_dr.adapters.packed_program import started
+    from etcd_dr.adapters.release_archive import extract_and_start
     from etcd_dr.adapters.restorer import EtcdutlRestorer
     from etcd_dr.adapters.scratch import LocalScratchDirectories
     from etcd_dr.workflows.readiness.kit import KitPorts
@@ -63,12 +63,12 @@ def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> K
         decoder=lambda: make_decoder(target.encryption, tools=target.tools),
         restorer=EtcdutlRestorer(programs),
         host=make_member_host(programs, context),
-        start_program=partial(started, scratch=scratch),
+        start_program=partial(extract_and_start, scratch=scratch),
         check_nodes=partial(node_access, target, context, starts_pods=True),
         interval=schedule_interval(target, now=now),
-        terms=readiness_terms(target, now=now),
+        settings=readiness_settings(target, now=now),
         find_differences=partial(find_differences, target=target, archive=archive),
-        keys_at_hand=known_keys(target.encryption),
+        available_keys=known_keys(target.encryption),
         policy=target.retention.policy,
     )
 
@@ -96,13 +96,13 @@ def find_differences(
     control_plane: ControlPlane | None = None,
     restores: bool = True,
     put_back: Mapping[str, tuple[str, ...]] | None = None,
-) -> tuple[Difference, ...]:
+) -> tuple[EnvironmentDifference, ...]:
     """Compare the environment recorded in a snapshot with the current nodes and etcd credentials.
 
     See `RestoreEnvironment` for `restores` and `put_back`. If `control_plane` is None, the target's nodes are opened
     for the duration of the call. Raises Cancelled if the command is interrupted.
     """
-    from etcd_dr.workflows.nodes.compare import Surroundings, compare_surroundings
+    from etcd_dr.workflows.nodes.compare import RestoreEnvironment, compare_environment
 
     def list_keys(body: bytes, *, subject: str) -> Sequence[EncryptionKey]:
         from etcd_dr.adapters.kubernetes.encryption import parse_encryption_config
@@ -116,17 +116,17 @@ def find_differences(
             except ConfigError:
                 control_plane = None  # operations that require the nodes report this error themselves
         login = ConfiguredToolset(target, archive.context).login
-        environment = Surroundings(
+        environment = RestoreEnvironment(
             target=target,
             archive=archive,
             decoder=lambda: make_decoder(target.encryption, tools=target.tools),
             control_plane=control_plane,
-            restores=restores,
-            put_back=put_back or {},
+            restores_database=restores,
+            replaced_files=put_back or {},
             list_keys=list_keys,
             login=login.in_use if login is not None else None,
         )
-        return compare_surroundings(snapshot, environment)
+        return compare_environment(snapshot, environment)
 
 
 def is_driven_by_talos(target: Target) -> bool:
@@ -138,13 +138,15 @@ def assess_ports(
 ) -> AssessPorts:
     """Return the dependencies of a recovery assessment. Sources that are not configured are None."""
     from etcd_dr.workflows.recovery.plan import AssessPorts
-    from etcd_dr.workflows.recovery.talos_steps import SeenTalosNodes
+    from etcd_dr.workflows.recovery.talos_steps import ReadOnlyTalosControlPlane
 
-    need_statefulset(target)
-    nodes: SeenControlPlane | None = control_plane
+    require_statefulset(target)
+    nodes: InspectableControlPlane | None = control_plane
     if is_driven_by_talos(target):
-        section = target.need_talos()
-        nodes = SeenTalosNodes(talos_nodes(section, context), call_deadline=section.request_timeout.total_seconds())
+        section = target.require_talos()
+        nodes = ReadOnlyTalosControlPlane(
+            talos_nodes(section, context), call_deadline=section.request_timeout.total_seconds()
+        )
     has_endpoints = target.etcd is not None or target.talos is not None
     return AssessPorts(
         context=context,
@@ -160,13 +162,13 @@ def assess_ports(
 
 def recovery_limits(target: Target) -> RecoveryLimits:
     """Return the recovery timeouts for the target's platform."""
-    from etcd_dr.workflows.recovery.work import RecoveryLimits, patient_talos_limits
+    from etcd_dr.workflows.recovery.execution import RecoveryLimits, talos_recovery_limits
 
     if not is_driven_by_talos(target):
         return RecoveryLimits(snapshot=snapshot_limits(target))
-    section = target.need_talos()
-    return patient_talos_limits(
-        asked_seconds=section.request_timeout.total_seconds(),
+    section = target.require_talos()
+    return talos_recovery_limits(
+        request_seconds=section.request_timeout.total_seconds(),
         reboot_seconds=section.reboot_timeout.total_seconds(),
         snapshot=snapshot_limits(target),
     )
@@ -178,7 +180,7 @@ def recovery_journal(
     context: Context,
     *,
     state_dir: Path,
-    only_reads: bool = True,
+    read_only: bool = True,
     trust_unsigned: Collection[str] = (),
 ) -> JournalStore:
     """Return the cluster's recovery journal, which is stored locally and mirrored to `store` if there is one.
@@ -193,7 +195,7 @@ def recovery_journal(
     if store is None:
         return local
     remote = StoreJournal(Archive(store, layout, context), trust_unsigned=trust_unsigned)
-    return MirroredJournal(local, remote, context, only_reads=only_reads, need_vouched=remote.need_vouched)
+    return MirroredJournal(local, remote, context, read_only=read_only, require_trusted=remote.require_trusted)
 
 
 def recoveries_dir(state_dir: Path, cluster: str) -> Path:
@@ -218,11 +220,11 @@ def recovery_ports(
     lists the IDs of recoveries to accept without a trusted signature. Raises ConfigError or FileUnreadable if a key or
     certificate cannot be used.
     """
-    from etcd_dr.adapters.journal import DirectoryWorkPlaces
-    from etcd_dr.workflows.recovery.work import RecoveryPorts
+    from etcd_dr.adapters.journal import LocalWorkDirectories
+    from etcd_dr.workflows.recovery.execution import RecoveryPorts
 
     on_talos = is_driven_by_talos(target)
-    etcd = None if on_talos and target.etcd is None else connect_etcd(target.need_etcd(), context)
+    etcd = None if on_talos and target.etcd is None else connect_etcd(target.require_etcd(), context)
 
     def api_server(access: ApiAccess) -> ApiServer:
         # The kubernetes library takes a second to load, and is not needed until etcd is running again.
@@ -232,9 +234,9 @@ def recovery_ports(
 
     def volumes(section: PodsSection) -> Volumes:
         from etcd_dr.adapters.kubernetes.statefulset import open_statefulset
-        from etcd_dr.adapters.kubernetes.volumes import SetVolumes
+        from etcd_dr.adapters.kubernetes.volumes import StatefulSetVolumes
 
-        return SetVolumes(open_statefulset(section))
+        return StatefulSetVolumes(open_statefulset(section))
 
     pods = target.control_plane.pods if target.control_plane is not None else None
     tools = ConfiguredToolset(target, context, Archive(store, layout, context) if store is not None else None)
@@ -244,9 +246,9 @@ def recovery_ports(
         etcd=etcd,
         pause=CancellablePause(context.cancellation),
         journal=recovery_journal(
-            journal_store, layout, context, state_dir=state_dir, only_reads=False, trust_unsigned=trust_unsigned
+            journal_store, layout, context, state_dir=state_dir, read_only=False, trust_unsigned=trust_unsigned
         ),
-        work_places=DirectoryWorkPlaces(recoveries_dir(state_dir, layout.cluster)),
+        work_places=LocalWorkDirectories(recoveries_dir(state_dir, layout.cluster)),
         control_plane=control_plane,
         talos=tools.fleet if on_talos else None,
         kubernetes=api_server,

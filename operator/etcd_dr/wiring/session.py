@@ -8,35 +8,35 @@ from contextlib import closing
 from datetime import UTC, datetime
 
 from etcd_dr.adapters.identity_files import known_keys
-from etcd_dr.commands import PlanChoice
+from etcd_dr.commands import RecoveryPlanOptions
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
-from etcd_dr.domain.nodes.surroundings import Difference
-from etcd_dr.domain.recovery.assessment import Statement
-from etcd_dr.domain.recovery.candidate import PlanOptions, Way
-from etcd_dr.domain.snapshots.keys import KeysAtHand
-from etcd_dr.domain.snapshots.selection import named_selector
+from etcd_dr.domain.nodes.environment import EnvironmentDifference
+from etcd_dr.domain.recovery.assessment import UserDeclaration
+from etcd_dr.domain.recovery.candidate import PlanOptions, RecoveryMethod
+from etcd_dr.domain.snapshots.keys import AvailableKeys
+from etcd_dr.domain.snapshots.selection import selector_from_options
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import (
     UsageError,
 )
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.control_plane import ControlPlane
-from etcd_dr.ports.machine import JournalStore
+from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.programs import EtcdPrograms
 from etcd_dr.wiring.members import connect_etcd
 from etcd_dr.wiring.recovery import assess_ports, find_differences, recovery_journal, recovery_ports
-from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_encoder, watch_order
+from etcd_dr.wiring.toolset import ConfiguredToolset, etcd_programs, make_decoder, make_encoder, make_scan_request
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.recovery.log_reader import LogReader
+from etcd_dr.workflows.external_backups.scan import BackupScanRequest, ExternalBackupDependencies
+from etcd_dr.workflows.recovery.execution import RecoveryPorts
+from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.plan import AssessPorts
 from etcd_dr.workflows.recovery.session import (
-    Choice,
-    Session,
+    RecoveryChoice,
+    RecoverySession,
 )
-from etcd_dr.workflows.recovery.work import RecoveryPorts
-from etcd_dr.workflows.watched.look import ExternalBackupDependencies, WatchOrder
 
 
 class ConfiguredSessionDependencies:
@@ -48,29 +48,29 @@ class ConfiguredSessionDependencies:
     def encoder(self, target: Target, encryption: EncryptionSection) -> Encoder:
         return make_encoder(encryption, target.compression, tools=target.tools)
 
-    def known_keys(self, encryption: EncryptionSection) -> KeysAtHand:
+    def known_keys(self, encryption: EncryptionSection) -> AvailableKeys:
         return known_keys(encryption)
 
     def etcd_programs(self, target: Target) -> EtcdPrograms:
         return etcd_programs(target)
 
-    def log_reader(self, target: Target, archive: Archive) -> LogReader:
+    def log_reader(self, target: Target, archive: Archive) -> RecoveryLogReader:
         feeds = connect_etcd(target.etcd, archive.context) if target.etcd is not None else None
-        return LogReader(archive, decoder=lambda: self.decoder(target), feeds=feeds)
+        return RecoveryLogReader(archive, decoder=lambda: self.decoder(target), feeds=feeds)
 
-    def journal(self, session: Session) -> JournalStore:
+    def journal(self, session: RecoverySession) -> JournalStore:
         return recovery_journal(session.store, session.layout, session.context, state_dir=session.state_dir)
 
-    def scan_request(self, target: Target, *, taken_by: str, newest: int, at_once: int) -> WatchOrder:
-        return watch_order(target, taken_by=taken_by, newest=newest, at_once=at_once)
+    def scan_request(self, target: Target, *, taken_by: str, newest: int, at_once: int) -> BackupScanRequest:
+        return make_scan_request(target, taken_by=taken_by, newest=newest, at_once=at_once)
 
     def for_external_backups(self, target: Target, archive: Archive) -> ExternalBackupDependencies:
         return ConfiguredToolset(target, archive.context, archive, environ=os.environ).with_identities()
 
-    def for_assessment(self, session: Session) -> AssessPorts:
+    def for_assessment(self, session: RecoverySession) -> AssessPorts:
         return assess_ports(session.target, session.store, session.context, control_plane=session.control_plane)
 
-    def for_execution(self, session: Session, *, trust_unsigned: Sequence[str]) -> RecoveryPorts:
+    def for_execution(self, session: RecoverySession, *, trust_unsigned: Sequence[str]) -> RecoveryPorts:
         return recovery_ports(
             session.target,
             session.store,
@@ -87,7 +87,7 @@ class ConfiguredSessionDependencies:
 
         with closing(open_statefulset(section)) as api:
             statefulset = api.statefulset()
-        return statefulset is not None and statefulset.is_held
+        return statefulset is not None and statefulset.is_scheduling_blocked
 
     def find_differences(
         self,
@@ -98,13 +98,13 @@ class ConfiguredSessionDependencies:
         control_plane: ControlPlane | None,
         restores: bool,
         put_back: Mapping[str, tuple[str, ...]],
-    ) -> tuple[Difference, ...]:
+    ) -> tuple[EnvironmentDifference, ...]:
         return find_differences(
             snapshot, target, archive, control_plane=control_plane, restores=restores, put_back=put_back
         )
 
 
-def parse_statements(lost: Sequence[str], intact: Sequence[str]) -> Mapping[str, Statement]:
+def parse_statements(lost: Sequence[str], intact: Sequence[str]) -> Mapping[str, UserDeclaration]:
     """Parse the values of --lost and --intact, which can be comma-separated, into a statement per member name.
 
     Raises UsageError if a member is declared both lost and intact.
@@ -117,7 +117,7 @@ def parse_statements(lost: Sequence[str], intact: Sequence[str]) -> Mapping[str,
             subject=min(both),
             next_step="Specify the member with either --lost or --intact.",
         )
-    return dict.fromkeys(lost_names, Statement.LOST) | dict.fromkeys(intact_names, Statement.INTACT)
+    return dict.fromkeys(lost_names, UserDeclaration.LOST) | dict.fromkeys(intact_names, UserDeclaration.INTACT)
 
 
 def _split_names(values: Sequence[str]) -> list[str]:
@@ -125,7 +125,7 @@ def _split_names(values: Sequence[str]) -> list[str]:
     return [name for name in names if name]
 
 
-def parse_plan_choice(flags: PlanChoice) -> Choice:
+def parse_plan_choice(flags: RecoveryPlanOptions) -> RecoveryChoice:
     """Convert command options to a recovery choice. Specifying a snapshot implies the restore method.
 
     Raises UsageError if the options conflict.
@@ -133,26 +133,28 @@ def parse_plan_choice(flags: PlanChoice) -> Choice:
     names_snapshot = any(value is not None for value in (flags.snapshot, flags.at, flags.revision))
     method = None
     if flags.way:
-        method = Way(flags.way)
+        method = RecoveryMethod(flags.way)
     elif flags.volume:
-        method = Way.RESERVE
-    if names_snapshot and method not in (None, Way.RESTORE):
+        method = RecoveryMethod.RESERVE
+    if names_snapshot and method not in (None, RecoveryMethod.RESTORE):
         subject = f"--method {flags.way}" if flags.way else "--volume"
         raise UsageError(
             f"{subject} cannot be combined with a snapshot or restore point",
             subject=subject,
             next_step="Remove one of the conflicting options.",
         )
-    if flags.volume and method is not Way.RESERVE:
+    if flags.volume and method is not RecoveryMethod.RESERVE:
         raise UsageError(
             "this recovery method cannot be combined with --volume",
             subject=f"--method {method}",
             next_step="Remove one of the conflicting options.",
         )
     options = PlanOptions(
-        way=Way.RESTORE if names_snapshot or (flags.roll_back and method is not Way.RESERVE) else method,
+        method=RecoveryMethod.RESTORE
+        if names_snapshot or (flags.roll_back and method is not RecoveryMethod.RESERVE)
+        else method,
         member=flags.member or "",
-        selector=named_selector(flags.snapshot, at=flags.at, revision=flags.revision, now=datetime.now(UTC)),
+        selector=selector_from_options(flags.snapshot, at=flags.at, revision=flags.revision, now=datetime.now(UTC)),
         foreign_snapshot=flags.foreign_snapshot,
         roll_back=flags.roll_back,
         other_minor=flags.other_minor,
@@ -161,4 +163,4 @@ def parse_plan_choice(flags: PlanChoice) -> Choice:
         trust_unsigned=tuple(flags.trust_unsigned),
         volumes=tuple(dict.fromkeys(flags.volume)),
     )
-    return Choice(parse_statements(flags.lost, flags.intact), options, flags.typed())
+    return RecoveryChoice(parse_statements(flags.lost, flags.intact), options, flags.format_args())

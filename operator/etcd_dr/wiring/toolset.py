@@ -12,7 +12,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Self
 
-from etcd_dr.adapters.context import CancellablePause, steady_allocator
+from etcd_dr.adapters.context import CancellablePause, configure_allocator
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection, ToolsSection
 from etcd_dr.config.target import Target
@@ -22,16 +22,16 @@ from etcd_dr.errors import ConfigError, FileUnreadable
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context, Pause
 from etcd_dr.ports.etcd import EtcdAdmin, EtcdConnector, EtcdLogin, EtcdMember
-from etcd_dr.ports.kubernetes import ValueKeys
-from etcd_dr.ports.machine import CompanionSource, FileSink, ScratchDirectories, ScratchSpace
+from etcd_dr.ports.files import CompanionSource, FileSink, ScratchDirectories, ScratchSpace
+from etcd_dr.ports.kubernetes import ValueDecryptor
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.programs import EtcdPrograms, MemberHost, Restorer
 from etcd_dr.wiring.members import (
     connect_etcd,
     connect_members,
     make_scratch,
+    member_timeout_seconds,
     open_control_plane,
-    patience,
     talos_nodes,
 )
 from etcd_dr.workflows import ensure_configured
@@ -40,13 +40,13 @@ from etcd_dr.workflows.archive import Archive
 if TYPE_CHECKING:
     from etcd_dr.adapters.codec import EnvelopeDecoder, EnvelopeEncoder
     from etcd_dr.ports.control_plane import TalosFleet
-    from etcd_dr.workflows.companions import CompanionOrder
+    from etcd_dr.workflows.companions import CompanionRequest
+    from etcd_dr.workflows.external_backups.scan import BackupScanRequest
     from etcd_dr.workflows.snapshots.attempt import MemberGuard
     from etcd_dr.workflows.snapshots.key_files import KeyFiles
     from etcd_dr.workflows.upgrades.rehearse import RehearsalPorts
-    from etcd_dr.workflows.watched.look import WatchOrder
 
-_MOST_TOKEN_BYTES = 4096
+_MAX_TOKEN_BYTES = 4096
 
 
 class ConfiguredToolset:
@@ -97,7 +97,7 @@ class ConfiguredToolset:
 
     @cached_property
     def encoder(self) -> Encoder:
-        return make_encoder(self._target.need_recipients(), self._target.compression, tools=self._target.tools)
+        return make_encoder(self._target.require_recipients(), self._target.compression, tools=self._target.tools)
 
     @cached_property
     def decoder(self) -> Decoder:
@@ -115,7 +115,7 @@ class ConfiguredToolset:
 
     @cached_property
     def fleet(self) -> TalosFleet:
-        return talos_nodes(self._target.need_talos(), self.context)
+        return talos_nodes(self._target.require_talos(), self.context)
 
     @cached_property
     def guard(self) -> MemberGuard:
@@ -130,7 +130,7 @@ class ConfiguredToolset:
     @cached_property
     def scratch(self) -> ScratchSpace:
 
-        steady_allocator()  # limits memory growth while entire databases are streamed
+        configure_allocator()  # limits memory growth while entire databases are streamed
         return make_scratch(self._target)
 
     @cached_property
@@ -141,9 +141,9 @@ class ConfiguredToolset:
 
     @cached_property
     def files(self) -> FileSink:
-        from etcd_dr.adapters.local_files import PartFiles
+        from etcd_dr.adapters.local_files import AtomicFileSink
 
-        return PartFiles()
+        return AtomicFileSink()
 
     @cached_property
     def restorer(self) -> Restorer:
@@ -156,8 +156,8 @@ class ConfiguredToolset:
         return make_member_host(self._programs, self.context)
 
     @cached_property
-    def companions(self) -> CompanionOrder | None:
-        return _companion_order(self._target, self.context)
+    def companions(self) -> CompanionRequest | None:
+        return _companion_request(self._target, self.context)
 
     @cached_property
     def key_files(self) -> KeyFiles | None:
@@ -195,7 +195,7 @@ def make_encoder(
     directories = tools.directories if tools is not None else ()
     encoder = EnvelopeEncoder(zstd_level=level, threads=compression.threads, recipients=recipients, tools=directories)
     if tools is not None:
-        encoder.try_out()
+        encoder.check_tools()
     return encoder
 
 
@@ -209,19 +209,19 @@ def make_decoder(encryption: EncryptionSection, *, tools: ToolsSection) -> Envel
     return EnvelopeDecoder(read_identity_files(encryption.identity_files), tools=tools.directories)
 
 
-def _companion_order(target: Target, context: Context) -> CompanionOrder | None:
+def _companion_request(target: Target, context: Context) -> CompanionRequest | None:
     """Return the sources of the companion files to store with each snapshot, or None if there are none.
 
     Raises ConfigError if files are requested from the nodes, but no nodes are configured.
     """
-    from etcd_dr.adapters.companions import LocalFiles, NodeFiles
-    from etcd_dr.workflows.companions import CompanionOrder
+    from etcd_dr.adapters.companions import LocalCompanionSource, NodeCompanionSource
+    from etcd_dr.workflows.companions import CompanionRequest
 
     section = target.companions
     keeps_machine_configs = target.talos is not None and target.talos.machine_configs
-    if not section.is_asked_for and not keeps_machine_configs:
+    if not section.is_enabled and not keeps_machine_configs:
         return None
-    sources: list[CompanionSource] = [LocalFiles(section.files)] if section.files else []
+    sources: list[CompanionSource] = [LocalCompanionSource(section.files)] if section.files else []
     if section.node_files or section.kubeadm:
         if target.control_plane is None:
             raise ConfigError(
@@ -232,26 +232,26 @@ def _companion_order(target: Target, context: Context) -> CompanionOrder | None:
             )
         optional = KUBEADM_FILES if section.kubeadm else ()
         open_plane = partial(open_control_plane, target, context)
-        sources.append(NodeFiles(open_plane, paths=section.node_files, optional=optional))
+        sources.append(NodeCompanionSource(open_plane, paths=section.node_files, optional=optional))
     if keeps_machine_configs:
         from etcd_dr.adapters.talos.machine_configs import MachineConfigs
 
-        sources.append(MachineConfigs(talos_nodes(target.need_talos(), context)))
-    return CompanionOrder(sources, section)
+        sources.append(MachineConfigs(talos_nodes(target.require_talos(), context)))
+    return CompanionRequest(sources, section)
 
 
 def _key_files(target: Target) -> KeyFiles:
     """Return the parser for EncryptionConfiguration files, and the configured local file if there is one."""
-    from etcd_dr.adapters.companions import LocalFiles
+    from etcd_dr.adapters.companions import LocalCompanionSource
     from etcd_dr.workflows.snapshots.key_files import KeyFiles
 
-    def read(body: bytes, subject: str) -> ValueKeys:
+    def read(body: bytes, subject: str) -> ValueDecryptor:
         from etcd_dr.adapters.kubernetes.encryption import read_keys
 
         return read_keys(body, subject)
 
     path = target.companions.encryption_config
-    return KeyFiles(read, LocalFiles([str(path.absolute())]) if path is not None else None)
+    return KeyFiles(read, LocalCompanionSource([str(path.absolute())]) if path is not None else None)
 
 
 def snapshot_limits(target: Target) -> SnapshotLimits:
@@ -264,7 +264,7 @@ def snapshot_limits(target: Target) -> SnapshotLimits:
     talos = target.talos
     connection = talos or target.etcd
     limits = SnapshotLimits(
-        call_deadline=patience(target, connection, "request_timeout") if connection else 5.0,
+        call_deadline=member_timeout_seconds(target, connection, "request_timeout") if connection else 5.0,
         stall_deadline=section.stall_timeout.total_seconds(),
         total_deadline=total_timeout.total_seconds() if total_timeout is not None else None,
         attempts=section.attempts,
@@ -272,7 +272,11 @@ def snapshot_limits(target: Target) -> SnapshotLimits:
         hash_max_bytes=section.hash_max_bytes,
         names_in_clear=section.names_in_clear,
     )
-    return limits if talos is None or target.etcd is not None else limits.by_copies(is_wanted=talos.compare_copies)
+    return (
+        limits
+        if talos is None or target.etcd is not None
+        else limits.with_copy_hashing(is_enabled=talos.compare_copies)
+    )
 
 
 def etcd_programs(target: Target, environ: Mapping[str, str] = os.environ) -> EtcdPrograms:
@@ -280,9 +284,9 @@ def etcd_programs(target: Target, environ: Mapping[str, str] = os.environ) -> Et
 
     It searches the configured directories first, then the directories from the environment, and then PATH.
     """
-    from etcd_dr.adapters.etcd_programs import InstalledPrograms, named_directories
+    from etcd_dr.adapters.etcd_programs import InstalledPrograms, tool_directories_from_environment
 
-    directories = [*target.tools.directories, *named_directories(environ)]
+    directories = [*target.tools.directories, *tool_directories_from_environment(environ)]
     return InstalledPrograms([path.absolute() for path in directories], search_path=environ.get("PATH", ""))
 
 
@@ -290,28 +294,28 @@ def make_member_host(programs: EtcdPrograms, context: Context) -> MemberHost:
     """Return a host that runs temporary etcd members on this machine."""
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
     from etcd_dr.adapters.local_cluster.certificates import TlsFiles
-    from etcd_dr.adapters.local_cluster.single_member import ThrowawayMembers
+    from etcd_dr.adapters.local_cluster.single_member import TemporaryMemberHost
 
     def connect(endpoint: str, tls: TlsFiles) -> tuple[EtcdMember, EtcdAdmin]:
         section = EtcdSection(endpoints=(endpoint,), cacert=tls.ca, cert=tls.certificate, key=tls.key)
         connector = GrpcEtcdConnector(section, clock=context.clock)
-        return connector.connect(endpoint), connector.administer(endpoint)
+        return connector.connect(endpoint), connector.connect_admin(endpoint)
 
-    return ThrowawayMembers(programs, connect=connect, clock=context.clock)
+    return TemporaryMemberHost(programs, connect=connect, clock=context.clock)
 
 
-def watch_order(
+def make_scan_request(
     target: Target, *, taken_by: str, newest: int, at_once: int, token_file: Path | None = None
-) -> WatchOrder:
+) -> BackupScanRequest:
     """Build the request for a scan of external backups. Raises FileUnreadable if the token file cannot be read."""
-    from etcd_dr.workflows.watched.look import WatchOrder
+    from etcd_dr.workflows.external_backups.scan import BackupScanRequest
 
     section = target.watch
     path = token_file or (section.token_file if section is not None else None)
-    return WatchOrder(
+    return BackupScanRequest(
         taken_by=taken_by,
         newest=newest,
-        at_once=at_once,
+        batch_size=at_once,
         server_token=_read_token(path) if path is not None else None,
         labels=dict(target.labels),
     )
@@ -320,7 +324,7 @@ def watch_order(
 def _read_token(file: Path) -> str:
     try:
         with file.open("rb") as stream:
-            return stream.read(_MOST_TOKEN_BYTES).decode()
+            return stream.read(_MAX_TOKEN_BYTES).decode()
     except (OSError, UnicodeDecodeError) as error:
         raise FileUnreadable(
             f"cannot read the token file: {getattr(error, 'strerror', None) or 'not a text file'}",
@@ -332,13 +336,13 @@ def _read_token(file: Path) -> str:
 
 def rehearsal_ports(target: Target, context: Context, *, environ: Mapping[str, str]) -> RehearsalPorts:
     """Return the dependencies for rehearsing an upgrade on this machine."""
-    from etcd_dr.adapters.local_cluster.single_member import IsolatedEtcds
+    from etcd_dr.adapters.local_cluster.single_member import NetworkNamespaceHost
     from etcd_dr.workflows.upgrades.rehearse import RehearsalPorts
 
     return RehearsalPorts(
         context,
         CancellablePause(context.cancellation),
         etcd_programs(target, environ),
-        IsolatedEtcds(context.clock),
+        NetworkNamespaceHost(context.clock),
         ConfiguredToolset(target, context).directories,
     )

@@ -34,35 +34,35 @@ from pydantic import BaseModel
 
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import Record, StoredRecord, canonical_json, parse_record
-from etcd_dr.domain.signatures import NOT_ASKED, SignedRecord, Standing, Vouching
-from etcd_dr.domain.snapshots.catalogue import Attestation, NewestSnapshots
-from etcd_dr.domain.snapshots.index import CatalogueIndex, IndexHead
+from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck, SignatureStatus, SignedRecord
+from etcd_dr.domain.snapshots.catalog import Attestation, NewestSnapshots
+from etcd_dr.domain.snapshots.index import CatalogIndex, IndexHead
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, EarlierSnapshot, Manifest
 from etcd_dr.errors import EtcdDrError, ManifestInvalid, ObjectExists, ObjectMissing, StoreError, StoreUnreachable
 from etcd_dr.ports.context import Context, Level
 from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 
 _PARALLEL_READS = 8
-_AT_ONCE_SECONDS = 0.001
-_CACHED_RECORDS = 50_000
-_NONE_NAMED: Mapping[str, str] = {}
+_SLOW_REQUEST_SECONDS = 0.001
+_MAX_CACHED_RECORDS = 50_000
+_NO_REFERENCES: Mapping[str, str] = {}
 
-Asked = TypeVar("Asked")
-Answer = TypeVar("Answer")
+ItemT = TypeVar("ItemT")
+ResultT = TypeVar("ResultT")
 
 
-class IndexMemory:
+class IndexState:
     """The in-memory state of the catalog index (see `workflows/snapshots/index.py`). Hold `lock` to modify it."""
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
-        self.known: CatalogueIndex | None = None
+        self.current: CatalogIndex | None = None
         """The index, or None if it has not been loaded yet."""
-        self.head: ReadRecord[IndexHead] | None = None
+        self.head: LoadedRecord[IndexHead] | None = None
         """The header of the stored index, or None if this process built the current index."""
-        self.unstored = 0
+        self.unsaved_count = 0
         """The number of entries that have not been written to the store."""
-        self.left_out: set[str] = set()
+        self.unindexable: set[str] = set()
         """The listing digests of the folders that were read but cannot be indexed."""
 
 
@@ -73,15 +73,15 @@ class RecordCache:
     loss even if every reference to them is deleted from the store.
     """
 
-    def __init__(self, most: int = _CACHED_RECORDS) -> None:
-        self._most = most
+    def __init__(self, max_records: int = _MAX_CACHED_RECORDS) -> None:
+        self._max_records = max_records
         self._mutex = threading.Lock()
         self._records: OrderedDict[StoreEntry, object] = OrderedDict()
         self.signed: dict[str, tuple[str, str]] = {}
         """The manifest digest and signing key of each trusted snapshot, by snapshot ID."""
         self.removed: set[str] = set()
         """The IDs of the snapshots that have a signed removal record."""
-        self.index = IndexMemory()
+        self.index = IndexState()
         self.has_changed_snapshots = False
         """Whether this process has written a snapshot record or a removal record."""
 
@@ -92,7 +92,7 @@ class RecordCache:
     def put(self, stored: StoreEntry, record: object) -> None:
         with self._mutex:
             self._records[stored] = record
-            while len(self._records) > self._most:
+            while len(self._records) > self._max_records:
                 self._records.popitem(last=False)
 
 
@@ -124,16 +124,16 @@ class Archive:
         except ObjectMissing:
             return None
 
-    def read(self, kind: type[Record], key: str, *, limit_bytes: int = MAX_MANIFEST_BYTES) -> ReadRecord[Record]:
+    def read(self, kind: type[Record], key: str, *, limit_bytes: int = MAX_MANIFEST_BYTES) -> LoadedRecord[Record]:
         """Read the record at `key`. Raises ObjectMissing or another StoreError."""
-        return ReadRecord(self, kind, key, self.store.get(key, limit_bytes=limit_bytes))
+        return LoadedRecord(self, kind, key, self.store.get(key, limit_bytes=limit_bytes))
 
     def write(self, key: str, record: StoredRecord | BaseModel, *, if_absent: bool = False) -> SignedRecord:
         """Sign a record if a signing key is configured, write it, and return its stored form.
 
         Raises ObjectExists or another StoreError. Signing errors are propagated.
         """
-        signed = self.store.signatures.sign(canonical_json(record), place=self.layout.place(key))
+        signed = self.store.signatures.sign(canonical_json(record), record_path=self.layout.signing_path(key))
         self.store.put(key, signed, if_absent=if_absent)
         self.cache.has_changed_snapshots |= key.startswith((self.layout.snapshots, self.layout.removed))
         return SignedRecord.of(signed)
@@ -154,7 +154,7 @@ class Archive:
             if existing.body != canonical_json(record):
                 raise
         signatures = self.store.signatures
-        if signatures.own_key and not signatures.known_key(existing, place=self.layout.place(key)):
+        if signatures.public_key and not signatures.known_key(existing, record_path=self.layout.signing_path(key)):
             return self.write(key, record)
         return existing
 
@@ -163,7 +163,7 @@ class Archive:
         self.context.events.emit(event, level=level, cluster=self.cluster, **fields)
 
 
-class ReadRecord(Generic[Record]):
+class LoadedRecord(Generic[Record]):
     """A record from the store that is parsed and authenticated on demand.
 
     The raw bytes are released when the signature of a parsed record is checked. `digest` covers the signed body and is
@@ -171,16 +171,16 @@ class ReadRecord(Generic[Record]):
     attestations reference.
     """
 
-    __slots__ = ("_archive", "_kind", "_record", "_unjudged", "_vouching", "digest", "key", "whole")
+    __slots__ = ("_archive", "_kind", "_raw", "_record", "_signature", "digest", "key", "object_digest")
 
     def __init__(self, archive: Archive, kind: type[Record], key: str, stored: bytes) -> None:
         self.key = key
-        self.digest = self.whole = ""
+        self.digest = self.object_digest = ""
         self._archive = archive
         self._kind = kind
         self._record: Record | None = None
-        self._unjudged: tuple[SignedRecord, bytes] | None = (SignedRecord.of(stored), stored)
-        self._vouching = NOT_ASKED
+        self._raw: tuple[SignedRecord, bytes] | None = (SignedRecord.of(stored), stored)
+        self._signature = SIGNATURE_NOT_CHECKED
 
     @property
     def record(self) -> Record:
@@ -192,9 +192,9 @@ class ReadRecord(Generic[Record]):
     @property
     def signed(self) -> SignedRecord:
         """The raw body and signature, which are available only before the signature check."""
-        if self._unjudged is None:
+        if self._raw is None:
             raise AssertionError("cannot access the raw record after signature verification")
-        return self._unjudged[0]
+        return self._raw[0]
 
     @property
     def known_key(self) -> str:
@@ -203,52 +203,52 @@ class ReadRecord(Generic[Record]):
         This property is available only before the signature check.
         """
         archive = self._archive
-        return archive.store.signatures.known_key(self.signed, place=archive.layout.place(self.key))
+        return archive.store.signatures.known_key(self.signed, record_path=archive.layout.signing_path(self.key))
 
     @property
-    def vouching(self) -> Vouching:
+    def signature(self) -> SignatureCheck:
         """The result of the signature check, without considering attestations."""
-        return self.judge()
+        return self.check_signature()
 
-    def judge(self, named: Mapping[str, str] = _NONE_NAMED) -> Vouching:
+    def check_signature(self, referenced_keys: Mapping[str, str] = _NO_REFERENCES) -> SignatureCheck:
         """Check the record's signature and cache the result.
 
         `referenced_keys` maps each digest that a signed manifest references to the key that signed the referenced
         record. If that key is trusted, the cryptographic check is skipped.
         """
         signatures = self._archive.store.signatures
-        raw = self._unjudged  # Another thread may clear the attribute.
+        raw = self._raw  # Another thread may clear the attribute.
         if raw is None:
             # A newer manifest may have referenced this record since the first check.
-            if not self._vouching.is_enough and (key := named.get(self.digest)):
-                self._vouching = signatures.trusts(key) or self._vouching
-            return self._vouching
-        if signatures.are_asked_for:
+            if not self._signature.is_acceptable and (key := referenced_keys.get(self.digest)):
+                self._signature = signatures.trusts(key) or self._signature
+            return self._signature
+        if signatures.are_required:
             signed, stored = raw
             self.digest = signed.digest
-            key = named.get(self.digest, "")
-            signing_path = self._archive.layout.place(self.key)
-            self._vouching = signatures.trusts(key) or signatures.judge(signed, place=signing_path)
-            if not self._vouching.is_enough:
-                self.whole = hashlib.sha256(stored).hexdigest()
+            key = referenced_keys.get(self.digest, "")
+            signing_path = self._archive.layout.signing_path(self.key)
+            self._signature = signatures.trusts(key) or signatures.verify(signed, record_path=signing_path)
+            if not self._signature.is_acceptable:
+                self.object_digest = hashlib.sha256(stored).hexdigest()
         if self._record is not None:
-            self._unjudged = None
-        return self._vouching
+            self._raw = None
+        return self._signature
 
 
 @dataclass(frozen=True, slots=True)
-class Attested:
+class TrustedAttestation:
     """An attestation of one snapshot's records that has a valid signature from a trusted signer."""
 
     attestation: Attestation
-    by: Vouching
+    signature: SignatureCheck
     folder: str
 
-    def vouching_of(self, read: ReadRecord[Any]) -> Vouching:
+    def signature_for(self, loaded: LoadedRecord[Any]) -> SignatureCheck:
         """Return the attestation's signature check if it covers the record, and otherwise the record's own check."""
-        record_signature = read.vouching
-        digest = self.attestation.objects.get(read.key.removeprefix(self.folder))
-        return self.by if digest is not None and digest.hex == read.whole else record_signature
+        record_signature = loaded.signature
+        digest = self.attestation.objects.get(loaded.key.removeprefix(self.folder))
+        return self.signature if digest is not None and digest.hex == loaded.object_digest else record_signature
 
 
 class ParallelReader:
@@ -259,16 +259,16 @@ class ParallelReader:
 
     def __init__(self, store: ObjectStore) -> None:
         self.store = store
-        self.has_waited = False
-        self._unreached = 0
+        self.is_store_slow = False
+        self._consecutive_failures = 0
 
-    def beginning(self, key: str, *, most_bytes: int) -> bytes:
+    def read_start(self, key: str, *, max_bytes: int) -> bytes:
         """Read the start of an object, as `read_object_start` does. Raises StoreError."""
-        return self.ask(key, lambda: read_beginning(self.store, key, most_bytes=most_bytes))
+        return self.request(key, lambda: read_object_start(self.store, key, max_bytes=max_bytes))
 
-    def ask(self, key: str, read: Callable[[], Answer]) -> Answer:
+    def request(self, key: str, read: Callable[[], ResultT]) -> ResultT:
         """Call `read` and track its latency and failures. Raises StoreUnreachable if the store stopped responding."""
-        if self._unreached >= _PARALLEL_READS:
+        if self._consecutive_failures >= _PARALLEL_READS:
             raise StoreUnreachable(
                 "the request was skipped because the store stopped responding", subject=self.store.url(key)
             )
@@ -276,23 +276,23 @@ class ParallelReader:
         try:
             result = read()
         except StoreUnreachable:
-            self._unreached += 1
+            self._consecutive_failures += 1
             raise
         finally:
-            self.has_waited |= time.monotonic() - started_at > _AT_ONCE_SECONDS
-        self._unreached = 0
+            self.is_store_slow |= time.monotonic() - started_at > _SLOW_REQUEST_SECONDS
+        self._consecutive_failures = 0
         return result
 
-    def each(self, read: Callable[[Asked], Answer], waiting: list[Asked]) -> list[Answer]:
+    def read_all(self, read: Callable[[ItemT], ResultT], items: list[ItemT]) -> list[ResultT]:
         """Apply `read` to all items and return the results in order.
 
         Reads are sequential until a request is slow, because threads only add contention if the store is fast.
         """
         results = []
-        for done, item in enumerate(waiting, start=1):
+        for done, item in enumerate(items, start=1):
             results.append(read(item))
-            if self.has_waited and len(waiting) - done > 1:
-                return [*results, *_in_parallel(read, waiting[done:])]
+            if self.is_store_slow and len(items) - done > 1:
+                return [*results, *_read_in_parallel(read, items[done:])]
         return results
 
 
@@ -303,32 +303,32 @@ class RecordReader(ParallelReader):
         super().__init__(archive.store)
         self.archive = archive
 
-    def read(self, stored: StoreEntry, kind: type[Record], *, can_change: bool = False) -> ReadRecord[Record]:
+    def read(self, stored: StoreEntry, kind: type[Record], *, can_change: bool = False) -> LoadedRecord[Record]:
         """Return the parsed record for a listed object, from the cache if possible.
 
         This method does not check the signature. Raises StoreError or ManifestInvalid.
         """
         cache = self.archive.cache
         cached = cache.get(stored) if not can_change else None
-        if isinstance(cached, ReadRecord) and isinstance(cached.record, kind):
+        if isinstance(cached, LoadedRecord) and isinstance(cached.record, kind):
             return cached
-        loaded = self.find(kind, stored.key)
+        loaded = self.read_uncached(kind, stored.key)
         _ = loaded.record
         if not can_change:
             cache.put(stored, loaded)
         return loaded
 
-    def find(self, kind: type[Record], key: str) -> ReadRecord[Record]:
+    def read_uncached(self, kind: type[Record], key: str) -> LoadedRecord[Record]:
         """Read a record by key, bypassing the cache."""
-        return self.ask(key, lambda: self.archive.read(kind, key))
+        return self.request(key, lambda: self.archive.read(kind, key))
 
-    def attested(self, stored: StoreEntry | None) -> Attested | None:
+    def read_attestation(self, stored: StoreEntry | None) -> TrustedAttestation | None:
         """Return the attestation, or None if it is absent or untrusted, or if signatures are not checked.
 
         An unreadable attestation is ignored. Anyone with write access could have stored it, so it must not hide a
         signed snapshot. Raises StoreUnreachable.
         """
-        if stored is None or not self.store.signatures.are_asked_for:
+        if stored is None or not self.store.signatures.are_required:
             return None
         try:
             loaded = self.read(stored, Attestation)
@@ -336,23 +336,25 @@ class RecordReader(ParallelReader):
             raise
         except (StoreError, ManifestInvalid):
             return None
-        if loaded.vouching.standing is not Standing.SIGNED:
+        if loaded.signature.status is not SignatureStatus.SIGNED:
             return None
-        return Attested(loaded.record, replace(loaded.vouching, is_later=True), stored.key.rpartition("/")[0] + "/")
+        return TrustedAttestation(
+            loaded.record, replace(loaded.signature, is_attested=True), stored.key.rpartition("/")[0] + "/"
+        )
 
 
-def read_beginning(store: ObjectStore, key: str, *, most_bytes: int) -> bytes:
+def read_object_start(store: ObjectStore, key: str, *, max_bytes: int) -> bytes:
     """Read an object until its first line is complete or `max_bytes` is reached. Raises StoreError."""
     head = b""
     with store.read(key) as chunks:
         for chunk in chunks:
-            head += chunk[: most_bytes - len(head)]
-            if b"\n" in chunk or len(head) >= most_bytes:
+            head += chunk[: max_bytes - len(head)]
+            if b"\n" in chunk or len(head) >= max_bytes:
                 break
     return head
 
 
-def _in_parallel(read: Callable[[Asked], Answer], items: Iterable[Asked]) -> list[Answer]:
+def _read_in_parallel(read: Callable[[ItemT], ResultT], items: Iterable[ItemT]) -> list[ResultT]:
     from concurrent import futures  # noqa: PLC0415 - loads logging, which a local listing does not need
 
     with futures.ThreadPoolExecutor(_PARALLEL_READS, thread_name_prefix="catalogue") as pool:
@@ -375,7 +377,7 @@ def _read_newest(archive: Archive) -> NewestSnapshots:
     return NewestSnapshots(cluster=archive.cluster, snapshots=())
 
 
-def unnamed_snapshots(archive: Archive) -> tuple[EarlierSnapshot, ...]:
+def read_unreferenced_snapshots(archive: Archive) -> tuple[EarlierSnapshot, ...]:
     """Return the signed snapshots that no manifest references yet, or an empty tuple if the store fails."""
     try:
         return _read_newest(archive).snapshots
@@ -383,12 +385,12 @@ def unnamed_snapshots(archive: Archive) -> tuple[EarlierSnapshot, ...]:
         return ()
 
 
-def name_snapshot(archive: Archive, manifest: Manifest, signed: SignedRecord) -> None:
+def record_newest_snapshot(archive: Archive, manifest: Manifest, signed: SignedRecord) -> None:
     """Add a committed snapshot to `newest.json`, and remove the entries that its manifest references."""
     signatures = archive.store.signatures
     layout = archive.layout
-    signing_path = layout.place(layout.manifest(manifest.snapshot_id))
-    if not signatures.own_key or not (key := signatures.known_key(signed, place=signing_path)):
+    signing_path = layout.signing_path(layout.manifest(manifest.snapshot_id))
+    if not signatures.public_key or not (key := signatures.known_key(signed, record_path=signing_path)):
         return
     reference = EarlierSnapshot(id=manifest.id, digest=signed.digest, signed_by=key)
     try:

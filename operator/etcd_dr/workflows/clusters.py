@@ -17,10 +17,10 @@ from contextlib import closing, suppress
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.layout import FORMAT_VERSION, ClusterLayout, is_cluster_name
-from etcd_dr.domain.snapshots.catalogue import ClusterMarker
-from etcd_dr.domain.text import count
+from etcd_dr.domain.snapshots.catalog import ClusterMarker
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import (
     EtcdError,
     Failure,
@@ -33,7 +33,7 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.object_store import BucketStore, ObjectStore
-from etcd_dr.workflows.archive import Archive, ReadRecord
+from etcd_dr.workflows.archive import Archive, LoadedRecord
 
 # `snapshot list --store DIR` must not load the configuration models or the member and node models.
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ if TYPE_CHECKING:
 
 _PARALLEL_MEMBERS = 9
 _PARALLEL_READS = 8
-_MOST_FOLDERS_AROUND = 50
+_MAX_SEARCHED_FOLDERS = 50
 _MAX_MARKER_BYTES = 64 << 10
 
 
@@ -53,7 +53,7 @@ def choose_store(target: Target, *, open_store: Callable[[StoreSection], ObjectS
     The store is opened temporarily if only a listing can determine this. Raises ConfigError if no store is configured,
     StoreMisconfigured if the URL is ambiguous, and UsageError if it points to another cluster's folder.
     """
-    section = target.need_store()
+    section = target.require_store()
     if target.store_doubt is not None:
         raise target.store_doubt
     if target.folder_of is None:
@@ -82,29 +82,33 @@ def choose_cluster(
     """
     if target.name is not None:
         return target.name
-    prefix = target.need_store().prefix
-    names = find_clusters(store, prefix=prefix) or _find_hidden_clusters(store, prefix=prefix) or (target.shown_name,)
+    prefix = target.require_store().prefix
+    names = (
+        find_clusters(store, prefix=prefix) or _find_hidden_clusters(store, prefix=prefix) or (target.effective_name,)
+    )
     if len(names) == 1:
         return names[0]
     if connect_members is None:
-        raise _several(store, prefix, names)
-    deadline = (target.talos or target.need_etcd()).request_timeout.total_seconds()
-    cluster_id = _ask_cluster_id(connect_members(), deadline=deadline)
+        raise _ambiguous_cluster_error(store, prefix, names)
+    deadline = (target.talos or target.require_etcd()).request_timeout.total_seconds()
+    cluster_id = _query_cluster_id(connect_members(), deadline=deadline)
     if cluster_id is None:
-        raise _several(
+        raise _ambiguous_cluster_error(
             store, prefix, names, "no etcd member responded, so the cluster cannot be selected automatically"
         )
-    matches = _find_owned(store, context, prefix=prefix, names=names, etcd_cluster_id=id_text(cluster_id))
+    matches = _find_by_cluster_id(
+        store, context, prefix=prefix, names=names, etcd_cluster_id=format_etcd_id(cluster_id)
+    )
     if len(matches) != 1:
         if matches:
-            reason = f"{' and '.join(matches)} have the same etcd cluster ID {id_text(cluster_id)}"
+            reason = f"{' and '.join(matches)} have the same etcd cluster ID {format_etcd_id(cluster_id)}"
         else:
-            reason = f"no stored cluster matches the etcd cluster ID {id_text(cluster_id)}"
-        raise _several(store, prefix, names, reason)
+            reason = f"no stored cluster matches the etcd cluster ID {format_etcd_id(cluster_id)}"
+        raise _ambiguous_cluster_error(store, prefix, names, reason)
     return matches[0]
 
 
-def _ask_cluster_id(connector: EtcdConnector, *, deadline: float) -> int | None:
+def _query_cluster_id(connector: EtcdConnector, *, deadline: float) -> int | None:
     """Return the etcd cluster ID that the endpoints report, or None if none responds or they disagree.
 
     The endpoints are queried in parallel, each with a timeout of `deadline` seconds.
@@ -124,7 +128,7 @@ def _ask_cluster_id(connector: EtcdConnector, *, deadline: float) -> int | None:
     return cluster_ids.pop() if len(cluster_ids) == 1 else None
 
 
-def _find_owned(
+def _find_by_cluster_id(
     store: ObjectStore, context: Context, *, prefix: str, names: tuple[str, ...], etcd_cluster_id: str
 ) -> tuple[str, ...]:
     """Return the names of the clusters whose `cluster.json` lists this etcd cluster ID.
@@ -135,14 +139,14 @@ def _find_owned(
     from concurrent import futures  # noqa: PLC0415 - loads logging, which a local listing does not need
 
     def owns(name: str) -> bool:
-        marker, _ = look_at_marker(Archive(store, ClusterLayout(prefix=prefix, cluster=name), context))
+        marker, _ = try_read_marker(Archive(store, ClusterLayout(prefix=prefix, cluster=name), context))
         return marker is not None and etcd_cluster_id in marker.etcd_cluster_ids
 
     with futures.ThreadPoolExecutor(_PARALLEL_READS, thread_name_prefix="markers") as pool:
         return tuple(name for name, is_owner in zip(names, pool.map(owns, names), strict=True) if is_owner)
 
 
-def _several(store: ObjectStore, prefix: str, names: tuple[str, ...], reason: str = "") -> UsageError:
+def _ambiguous_cluster_error(store: ObjectStore, prefix: str, names: tuple[str, ...], reason: str = "") -> UsageError:
     message = f"the store contains {len(names)} clusters: {', '.join(names)}"
     return UsageError(
         f"{message}; {reason}" if reason else message,
@@ -169,7 +173,9 @@ def _clusters_folder(prefix: str) -> str:
     return f"{prefix}/{FORMAT_VERSION}/" if prefix else f"{FORMAT_VERSION}/"
 
 
-def find_elsewhere(store: ObjectStore, *, prefix: str, cluster: str, levels: int = 3) -> tuple[ClusterLayout, ...]:
+def find_nearby_clusters(
+    store: ObjectStore, *, prefix: str, cluster: str, levels: int = 3
+) -> tuple[ClusterLayout, ...]:
     """Search near `prefix` for other clusters with snapshots, to suggest them when `cluster` has none.
 
     The search covers `prefix` and up to `levels` levels of subfolders. If it finds nothing, the parent folder and its
@@ -178,23 +184,23 @@ def find_elsewhere(store: ObjectStore, *, prefix: str, cluster: str, levels: int
     search_roots = [(prefix, levels), (prefix.rpartition("/")[0], 1)] if prefix else [(prefix, levels)]
     for root, depth in search_roots:
         layouts = tuple(
-            layout for layout in _kept_below(store, root, depth) if layout != ClusterLayout(prefix, cluster)
+            layout for layout in _search_clusters(store, root, depth) if layout != ClusterLayout(prefix, cluster)
         )
         if layouts:
             return layouts
     return ()
 
 
-def _kept_below(store: ObjectStore, root: str, levels: int) -> Iterator[ClusterLayout]:
+def _search_clusters(store: ObjectStore, root: str, levels: int) -> Iterator[ClusterLayout]:
     """Yield the clusters that have snapshots, using a breadth-first search of a limited number of folders."""
     queue = deque([(root, levels)])
-    for _ in range(_MOST_FOLDERS_AROUND):
+    for _ in range(_MAX_SEARCHED_FOLDERS):
         if not queue:
             return
         folder, remaining_levels = queue.popleft()
         folder_prefix = f"{folder}/" if folder else ""
         with suppress(StoreError):
-            names = list(islice(store.list_folders(folder_prefix), _MOST_FOLDERS_AROUND))
+            names = list(islice(store.list_folders(folder_prefix), _MAX_SEARCHED_FOLDERS))
             if FORMAT_VERSION in names:
                 layouts = [ClusterLayout(folder, name) for name in find_clusters(store, prefix=folder)]
                 yield from (layout for layout in layouts if any(True for _ in store.list_folders(layout.snapshots)))
@@ -204,7 +210,7 @@ def _kept_below(store: ObjectStore, root: str, levels: int) -> Iterator[ClusterL
                 )
 
 
-def look_at_marker(archive: Archive) -> tuple[ClusterMarker | None, Failure | None]:
+def try_read_marker(archive: Archive) -> tuple[ClusterMarker | None, Failure | None]:
     """Return the cluster marker and None, or None and the failure if the marker is invalid.
 
     Both values are None if there is no marker yet. Raises StoreError.
@@ -217,11 +223,11 @@ def look_at_marker(archive: Archive) -> tuple[ClusterMarker | None, Failure | No
 
 def read_marker(archive: Archive) -> ClusterMarker | None:
     """Return the cluster marker, or None if it does not exist. See `load_marker_record` for the errors."""
-    loaded = find_marker(archive)
+    loaded = load_marker_record(archive)
     return loaded.record if loaded is not None else None
 
 
-def find_marker(archive: Archive) -> ReadRecord[ClusterMarker] | None:
+def load_marker_record(archive: Archive) -> LoadedRecord[ClusterMarker] | None:
     """Load the marker that records which cluster owns the prefix, or return None if it does not exist.
 
     Raises ManifestInvalid if the marker is invalid or belongs to another cluster, and ManifestVersionUnknown if it has
@@ -253,7 +259,7 @@ def find_marker(archive: Archive) -> ReadRecord[ClusterMarker] | None:
     if marker.cluster != cluster or not marker.etcd_cluster_ids:
         raise ManifestInvalid(
             f"invalid ownership record for cluster {cluster!r}: found name {marker.cluster[:80]!r} and "
-            f"{count(len(marker.etcd_cluster_ids), 'etcd cluster ID')}",
+            f"{format_count(len(marker.etcd_cluster_ids), 'etcd cluster ID')}",
             subject=url,
             next_step=hint("The record was copied from another location or edited.", repair),
         )

@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from etcd_dr.config.cluster import CompanionsSection
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.nodes.keys import describe_files
+from etcd_dr.domain.nodes.keys import fingerprint_node_files
 from etcd_dr.domain.snapshots.companions import (
     CompanionFile,
     CompanionLimits,
@@ -32,32 +32,32 @@ from etcd_dr.domain.snapshots.companions import (
     unpack,
 )
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, MissingCompanion
-from etcd_dr.domain.snapshots.proof import ProofResult
+from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import ConfigError, FileUnreadable, NodeError, NodeFault, SnapshotDamaged, StoreError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.machine import CompanionSource, FileSink, GatheredFiles, check_new_directory, whole_file
+from etcd_dr.ports.files import CompanionSource, FileSink, GatheredFiles, atomic_file, check_new_directory
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.transfer import StoredAnswer, read_back
+from etcd_dr.workflows.transfer import ReadBackResult, read_back
 
 if TYPE_CHECKING:  # `snapshot save` must not load the node models unless it uses them.
     from etcd_dr.ports.control_plane import ControlPlane, Node
 
 ALL = "all"
 _MANIFESTS = "/manifests/"
-_LARGEST_ARCHIVE_BYTES = 256 << 20  # The archive is held in memory, so the size in the manifest is not trusted.
+_MAX_ARCHIVE_BYTES = 256 << 20  # The archive is held in memory, so the size in the manifest is not trusted.
 
 
 @dataclass(frozen=True, slots=True)
-class CompanionOrder:
+class CompanionRequest:
     """The sources and settings for collecting a snapshot's companion files."""
 
     sources: Sequence[CompanionSource]
     settings: CompanionsSection = field(default_factory=CompanionsSection)
 
 
-def gather_companions(request: CompanionOrder, *, encoder: Encoder, context: Context) -> GatheredFiles:
+def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: Context) -> GatheredFiles:
     """Collect the companion files from all sources.
 
     Raises ConfigError if they would be stored unencrypted without permission, FileUnreadable if a required file is
@@ -108,7 +108,7 @@ def store_companions(
     key = archive.layout.companions(snapshot_id)
     archive.store.put(key, stored, if_absent=True)
     check = read_back(archive, key, digest=digest, size_bytes=len(stored))
-    if check.result is not ProofResult.PASSED:
+    if check.result is not VerificationResult.PASSED:
         raise StoreError(
             f"failed to verify the uploaded companion files: {check.detail}", subject=archive.store.url(key)
         )
@@ -123,7 +123,7 @@ def store_companions(
     )
 
 
-def check_companions(archive: Archive, snapshot_id: SnapshotId, facts: CompanionsFacts) -> StoredAnswer:
+def check_companions(archive: Archive, snapshot_id: SnapshotId, facts: CompanionsFacts) -> ReadBackResult:
     """Check the stored companion archive against its recorded size and digest. Raises Cancelled."""
     key = archive.layout.companions(snapshot_id)
     return read_back(archive, key, digest=facts.stored_digest, size_bytes=facts.stored_size_bytes)
@@ -139,7 +139,7 @@ def read_companions(
     """
     key = archive.layout.companions(snapshot_id)
     subject = archive.store.url(key)
-    if max(facts.plain_size_bytes, facts.stored_size_bytes) > _LARGEST_ARCHIVE_BYTES:
+    if max(facts.plain_size_bytes, facts.stored_size_bytes) > _MAX_ARCHIVE_BYTES:
         raise SnapshotDamaged("the size of the companion files in the manifest exceeds the limit", subject=subject)
     stored = archive.store.get(key, limit_bytes=max(1, facts.stored_size_bytes))
     if _digest(stored) != facts.stored_digest:
@@ -170,7 +170,7 @@ def extract_companions(files: Sequence[CompanionFile], directory: Path, *, sink:
         path = directory / file.name
         for folder in reversed(path.relative_to(directory.parent).parents[:-1]):
             (directory.parent / folder).mkdir(mode=0o700, exist_ok=True)
-        with whole_file(sink, path) as part:
+        with atomic_file(sink, path) as part:
             part.write(file.body)
         written.append(path)
     return tuple(written)
@@ -206,7 +206,7 @@ def _exists(node: Node, path: str, *, limit_bytes: int, deadline: float) -> bool
         return True  # The file is unreadable or too large, but it exists and must not be replaced.
 
 
-def choose_files(
+def choose_replacement_files(
     plane: ControlPlane, files: Sequence[CompanionFile], requested: Sequence[str], *, deadline: float
 ) -> Mapping[str, Mapping[str, str]]:
     """Select the existing files to replace on each node, as a mapping of node to path to companion file name.
@@ -232,7 +232,7 @@ def choose_files(
     replacements = {}
     for node in plane.nodes:
         try:
-            chosen = _choose(node, files, paths, requested, deadline=deadline)
+            chosen = _choose_for_node(node, files, paths, requested, deadline=deadline)
         except NodeError:
             continue
         if chosen:
@@ -244,13 +244,13 @@ def _is_below(path: str, root: str) -> bool:
     return path == root or path.startswith(f"{root.rstrip('/')}/")
 
 
-def _choose(
+def _choose_for_node(
     node: Node, files: Sequence[CompanionFile], paths: Sequence[str], requested: Sequence[str], *, deadline: float
 ) -> dict[str, str]:
     current_contents: dict[str, bytes] = {}
     saved_files: dict[str, CompanionFile] = {}
     for path in paths:
-        file = _companion(files, node=node.name, path=path)
+        file = _select_companion(files, node=node.name, path=path)
         if file is None or not (ALL in requested or any(_is_below(path, root) for root in requested)):
             continue
         body = node.read_file(path, limit_bytes=len(file.body) + (1 << 20), deadline=deadline)
@@ -260,18 +260,18 @@ def _choose(
 
     chosen = {path for path in saved_files if any(_is_below(path, root) for root in requested if root != ALL)}
     if ALL in requested:
-        current_keys = describe_files(node.name, current_contents)
-        saved_keys = describe_files(node.name, {path: file.body for path, file in saved_files.items()})
+        current_keys = fingerprint_node_files(node.name, current_contents)
+        saved_keys = fingerprint_node_files(node.name, {path: file.body for path, file in saved_files.items()})
         trusted = {file.path: {*file.keys} for file in saved_keys.authorities}
         if any(not trusted.get(file.path, {*file.keys}) & {*file.keys} for file in current_keys.authorities):
             # A certificate authority has changed, so the certificates and kubeconfigs must be replaced with it.
             return {path: file.name for path, file in saved_files.items()}
-        if not saved_keys.signing & current_keys.accepted:
+        if not saved_keys.signing_keys & current_keys.verification_keys:
             chosen |= {file.path for file in saved_keys.token_keys}
     return {path: saved_files[path].name for path in sorted(chosen)}
 
 
-def _companion(files: Sequence[CompanionFile], *, node: str, path: str) -> CompanionFile | None:
+def _select_companion(files: Sequence[CompanionFile], *, node: str, path: str) -> CompanionFile | None:
     """Return the companion file for a path on a node, if any.
 
     All nodes must share one service account key pair, so the most common version of those keys is used. One node may
@@ -279,7 +279,7 @@ def _companion(files: Sequence[CompanionFile], *, node: str, path: str) -> Compa
     """
     node_file = find_companion(files, node=node, path=path)
     versions = [file for file in files if parse_name(file.name)[1] == path]
-    if versions and describe_files(node, {path: versions[0].body}).token_keys:
+    if versions and fingerprint_node_files(node, {path: versions[0].body}).token_keys:
         [(body, _)] = Counter(file.body for file in versions).most_common(1)
         return (
             node_file

@@ -4,41 +4,41 @@ from __future__ import annotations
 
 from contextlib import suppress
 
-from etcd_dr.domain.defragmentation import UpkeepRecord
+from etcd_dr.domain.defragmentation import MaintenanceRecord
 from etcd_dr.domain.records import canonical_json, parse_record
 from etcd_dr.errors import ManifestInvalid, ManifestVersionUnknown, ObjectMissing, StoreError
 from etcd_dr.ports.context import Pause
 from etcd_dr.workflows.archive import Archive
 
 _MAX_BYTES = 64 << 10
-_LOOK_AGAIN_SECONDS = 1.0
+_POLL_INTERVAL_SECONDS = 1.0
 
 
-def read_upkeep(archive: Archive) -> UpkeepRecord:
+def read_maintenance_record(archive: Archive) -> MaintenanceRecord:
     """Return the maintenance record, or an empty record if it is missing or invalid.
 
     Raises StoreError or ManifestVersionUnknown.
     """
     store = archive.store
-    key = archive.layout.upkeep
+    key = archive.layout.maintenance
     try:
-        return parse_record(UpkeepRecord, store.get(key, limit_bytes=_MAX_BYTES), subject=store.url(key))
+        return parse_record(MaintenanceRecord, store.get(key, limit_bytes=_MAX_BYTES), subject=store.url(key))
     except ManifestVersionUnknown:
         raise
     except (ObjectMissing, ManifestInvalid):
-        return UpkeepRecord()
+        return MaintenanceRecord()
 
 
-def look_at_upkeep(archive: Archive) -> UpkeepRecord:
+def try_read_maintenance_record(archive: Archive) -> MaintenanceRecord:
     """Return the maintenance record, or an empty record if it cannot be read."""
     with suppress(StoreError, ManifestVersionUnknown):
-        return read_upkeep(archive)
-    return UpkeepRecord()
+        return read_maintenance_record(archive)
+    return MaintenanceRecord()
 
 
-def write_upkeep(archive: Archive, record: UpkeepRecord) -> None:
+def write_maintenance_record(archive: Archive, record: MaintenanceRecord) -> None:
     """Overwrite the maintenance record. Raises StoreError."""
-    archive.store.put(archive.layout.upkeep, canonical_json(record), if_absent=False)
+    archive.store.put(archive.layout.maintenance, canonical_json(record), if_absent=False)
 
 
 def await_defragmentation(archive: Archive, pause: Pause) -> bool:
@@ -47,11 +47,11 @@ def await_defragmentation(archive: Archive, pause: Pause) -> bool:
     This waits only for the current member, so that maintenance cannot starve snapshots or recoveries. Raises Cancelled.
     """
     clock = archive.context.clock
-    running = look_at_upkeep(archive).running(clock.now())
+    running = try_read_maintenance_record(archive).running(clock.now())
     if running is None:
         return False
     archive.emit("defragmentation.awaited", level="warning", member=running.member, by=running.by)
     while True:
-        pause(_LOOK_AGAIN_SECONDS)
-        if look_at_upkeep(archive).running(clock.now()) != running:
+        pause(_POLL_INTERVAL_SECONDS)
+        if try_read_maintenance_record(archive).running(clock.now()) != running:
             return True

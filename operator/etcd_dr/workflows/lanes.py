@@ -14,7 +14,7 @@ class Lane:
     """A handle for a background task. `was_rejected` is true if `Lanes.start` declined to run the task."""
 
     name: str
-    was_refused: bool = False
+    was_rejected: bool = False
     done: threading.Event = field(default_factory=threading.Event)
 
     @property
@@ -38,15 +38,15 @@ class Lanes:
         self._running: set[str] = set()
         self._lock = threading.Lock()
 
-    def start(self, name: str, ask: Callable[[], None]) -> Lane:
+    def start(self, name: str, task: Callable[[], None]) -> Lane:
         """Start `task` in a new thread. The task must save its own results and handle its own errors."""
         with self._lock:
             if name in self._running or len(self._running) >= self._limit:
-                lane = Lane(name, was_refused=True)
+                lane = Lane(name, was_rejected=True)
                 lane.done.set()
                 return lane
             lane = Lane(name)
-            threading.Thread(target=self._run, args=(lane, ask), name=f"lane {name}", daemon=True).start()
+            threading.Thread(target=self._run, args=(lane, task), name=f"lane {name}", daemon=True).start()
             self._running.add(name)  # Add the name last, so that it stays free if the thread fails to start.
         return lane
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.errors import EtcdError
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember
 
@@ -31,7 +31,7 @@ def pin_by_name(connection: EtcdMember, name: str, *, deadline: float) -> int | 
         if error.context.get("reason") != "learner":
             raise
         return None
-    matches = [member for member in members if name in (member.label, f"{member.name}-{id_text(member.id)}")]
+    matches = [member for member in members if name in (member.label, f"{member.name}-{format_etcd_id(member.id)}")]
     if len(matches) != 1:
         return None
     connection.pin(matches[0].id)

@@ -22,14 +22,19 @@ from pathlib import Path
 from etcd_dr import __version__
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.stream import CheckedStream, StreamCheck
+from etcd_dr.domain.snapshots.verification import (
+    Verification,
+    VerificationLevel,
+    VerificationOrigin,
+    VerificationResult,
+)
 from etcd_dr.errors import ObjectExists, ObjectMissing, SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder, Encoder, Write
 from etcd_dr.ports.context import Context, Phase
 from etcd_dr.ports.etcd import SnapshotStream
-from etcd_dr.ports.machine import FileSink, whole_file
+from etcd_dr.ports.files import FileSink, atomic_file
 from etcd_dr.workflows.archive import Archive
 
 BLOCK_BYTES = 1 << 20
@@ -84,21 +89,21 @@ def receive_stream(
 
 
 @dataclass(frozen=True, slots=True)
-class StoredAnswer:
+class ReadBackResult:
     """The result of reading back a stored object. `digest` is None if the object's digest was not determined."""
 
-    result: ProofResult
+    result: VerificationResult
     detail: str
     finding: str = ""
     digest: Digest | None = None
 
-    def as_proof(self, *, at: datetime, plain_digest: Digest | None = None) -> Proof:
+    def to_verification(self, *, at: datetime, plain_digest: Digest | None = None) -> Verification:
         """Convert the result to a verification record. `plain_digest` is the digest of the decoded data, if known."""
-        return Proof(
-            level=ProofLevel.STORED,
+        return Verification(
+            level=VerificationLevel.STORED,
             result=self.result,
             at=at,
-            made_from=ProofOrigin.STORED_OBJECT,
+            made_from=VerificationOrigin.STORED_OBJECT,
             detail=self.detail,
             tool_version=__version__,
             plain_digest=plain_digest,
@@ -121,29 +126,31 @@ class _HashedChunks:
             self._size_bytes += len(chunk)
             yield chunk
 
-    def compare(self, *, digest: Digest, size_bytes: int) -> StoredAnswer:
+    def compare(self, *, digest: Digest, size_bytes: int) -> ReadBackResult:
         """Consume the remaining chunks, and compare the object with the expected size and digest."""
         for _ in self:
             pass
         actual_digest = Digest.of_sha256(self._sha256.digest())
         if self._size_bytes != size_bytes:
-            return _other_size(self._size_bytes, size_bytes, actual_digest)
+            return _size_mismatch_result(self._size_bytes, size_bytes, actual_digest)
         if actual_digest != digest:
             detail = f"the object has checksum {actual_digest}, expected {digest}"
-            return StoredAnswer(ProofResult.FAILED, detail, "stored.digest", actual_digest)
-        return _as_written(size_bytes, digest)
+            return ReadBackResult(VerificationResult.FAILED, detail, "stored.digest", actual_digest)
+        return _matching_result(size_bytes, digest)
 
 
-def _other_size(actual_bytes: int, size_bytes: int, actual_digest: Digest | None = None) -> StoredAnswer:
+def _size_mismatch_result(actual_bytes: int, size_bytes: int, actual_digest: Digest | None = None) -> ReadBackResult:
     detail = f"the object has {actual_bytes} bytes, expected {size_bytes}"
-    return StoredAnswer(ProofResult.FAILED, detail, "stored.size", actual_digest)
+    return ReadBackResult(VerificationResult.FAILED, detail, "stored.size", actual_digest)
 
 
-def _as_written(size_bytes: int, digest: Digest) -> StoredAnswer:
-    return StoredAnswer(ProofResult.PASSED, f"read back {size_bytes} bytes, checksum matches", "", digest)
+def _matching_result(size_bytes: int, digest: Digest) -> ReadBackResult:
+    return ReadBackResult(VerificationResult.PASSED, f"read back {size_bytes} bytes, checksum matches", "", digest)
 
 
-def read_back(archive: Archive, key: str, *, digest: Digest, size_bytes: int, is_shown: bool = False) -> StoredAnswer:
+def read_back(
+    archive: Archive, key: str, *, digest: Digest, size_bytes: int, report_progress: bool = False
+) -> ReadBackResult:
     """Read an object and compare it with the expected size and digest.
 
     Store errors are reported in the result. If `report_progress` is set, the bytes count toward the progress of the
@@ -151,17 +158,17 @@ def read_back(archive: Archive, key: str, *, digest: Digest, size_bytes: int, is
     """
     try:
         with archive.store.read(key) as chunks:
-            hashed = _HashedChunks(archive.context.follow(chunks, is_shown=is_shown))
+            hashed = _HashedChunks(archive.context.track_chunks(chunks, report_progress=report_progress))
             return hashed.compare(digest=digest, size_bytes=size_bytes)
     except StoreError as error:
-        return unreadable(error)
+        return read_error_result(error)
 
 
-def unreadable(error: StoreError) -> StoredAnswer:
+def read_error_result(error: StoreError) -> ReadBackResult:
     """Convert a read error to a result, which is failed if the object is missing and inconclusive otherwise."""
     if isinstance(error, ObjectMissing):
-        return StoredAnswer(ProofResult.FAILED, "the object is missing", "stored.missing")
-    return StoredAnswer(ProofResult.INCONCLUSIVE, f"cannot read the object: {error.message} ({error.code})")
+        return ReadBackResult(VerificationResult.FAILED, "the object is missing", "stored.missing")
+    return ReadBackResult(VerificationResult.INCONCLUSIVE, f"cannot read the object: {error.message} ({error.code})")
 
 
 @dataclass(frozen=True, slots=True)
@@ -173,7 +180,7 @@ class StoredCopy:
 
     digest: Digest
     size_bytes: int
-    answer: StoredAnswer
+    read_back_result: ReadBackResult
     phases: tuple[Phase, Phase]
 
 
@@ -200,7 +207,7 @@ class _Gmac:
         return self._cipher.tag
 
 
-class StoreStream:
+class SnapshotUploader:
     """Encodes, uploads and reads back a snapshot while another thread receives it.
 
     After `run` exits, `may_be_visible` indicates whether the uploaded object may exist in the store. It is also true if
@@ -231,21 +238,23 @@ class StoreStream:
         reading = Phase("reading back", clock.monotonic() - uploaded_at, size_bytes)
         return StoredCopy(digest, size_bytes, check, (storing, reading))
 
-    def _read_back(self, digest: Digest) -> StoredAnswer:
+    def _read_back(self, digest: Digest) -> ReadBackResult:
         """Compare the stored object with the uploaded bytes by GMAC. A match implies that `digest` also matches."""
         written = self._written
         downloaded = _Gmac(self._secret)
         try:
             with self._archive.store.read(self._key) as chunks:
-                for chunk in self._context.follow(chunks, is_shown=False):
+                for chunk in self._context.track_chunks(chunks, report_progress=False):
                     downloaded.update(chunk)
         except StoreError as error:
-            return unreadable(error)
+            return read_error_result(error)
         if downloaded.size_bytes != written.size_bytes:
-            return _other_size(downloaded.size_bytes, written.size_bytes)
+            return _size_mismatch_result(downloaded.size_bytes, written.size_bytes)
         if downloaded.tag() != written.tag():
-            return StoredAnswer(ProofResult.FAILED, "the checksum of the object does not match", "stored.digest")
-        return _as_written(downloaded.size_bytes, digest)
+            return ReadBackResult(
+                VerificationResult.FAILED, "the checksum of the object does not match", "stored.digest"
+            )
+        return _matching_result(downloaded.size_bytes, digest)
 
     def _upload_all(self, blocks: Iterable[bytes]) -> None:
         is_committed = False
@@ -270,14 +279,14 @@ class StoreStream:
 
 
 @dataclass(frozen=True, slots=True)
-class Decoded:
+class DecodedSnapshot:
     """The result of decoding a stored snapshot. `decode_error` is set if the decoder found damaged data."""
 
     subject: str
-    stored: StoredAnswer
+    stored: ReadBackResult
     plain_digest: Digest | None
     plain_bytes: int
-    broken: SnapshotDamaged | None = None
+    decode_error: SnapshotDamaged | None = None
 
     def problem(self, manifest: Manifest) -> SnapshotDamaged | None:
         """Return an error if the data does not match the manifest, or None if it matches.
@@ -286,8 +295,8 @@ class Decoded:
         """
         detail = self.stored.detail
         if not self.stored.finding:
-            if self.broken is not None:
-                return self.broken
+            if self.decode_error is not None:
+                return self.decode_error
             digest = self.plain_digest or manifest.plain_digest
             if (digest, self.plain_bytes) == (manifest.plain_digest, manifest.database.size_bytes):
                 return None
@@ -305,14 +314,20 @@ class Decoded:
 
 
 def read_plain(
-    archive: Archive, manifest: Manifest, write: Write, *, decoder: Decoder, what: str, is_examined: bool = False
-) -> Decoded:
+    archive: Archive,
+    manifest: Manifest,
+    write: Write,
+    *,
+    decoder: Decoder,
+    phase_name: str,
+    skip_plain_digest: bool = False,
+) -> DecodedSnapshot:
     """Decode a stored snapshot to `write`, and raise SnapshotDamaged if it does not match the manifest.
 
     `phase_name` labels the progress display. See `decode_stored` for the other parameters and errors.
     """
-    with archive.context.phase(what, total_bytes=manifest.stored_size_bytes):
-        decoded = decode_stored(archive, manifest, write, decoder=decoder, is_examined=is_examined)
+    with archive.context.phase(phase_name, total_bytes=manifest.stored_size_bytes):
+        decoded = decode_stored(archive, manifest, write, decoder=decoder, skip_plain_digest=skip_plain_digest)
     if (problem := decoded.problem(manifest)) is not None:
         raise problem
     return decoded
@@ -324,8 +339,8 @@ def decode_stored(
     write: Write,
     *,
     decoder: Decoder,
-    is_examined: bool = False,
-) -> Decoded:
+    skip_plain_digest: bool = False,
+) -> DecodedSnapshot:
     """Decode a stored snapshot to `write`, and return the sizes and digests for the caller to check.
 
     Set `skip_plain_digest` if the caller validates every record. The digest of the stored bytes is then sufficient,
@@ -343,13 +358,13 @@ def decode_stored(
 
     def hash_and_write(piece: bytes) -> None:
         nonlocal plain_bytes
-        if not is_examined:
+        if not skip_plain_digest:
             sha256.update(piece)
         plain_bytes += len(piece)
         write(piece)
 
     with archive.store.read(key) as stored:
-        chunks = _HashedChunks(archive.context.follow(stored))
+        chunks = _HashedChunks(archive.context.track_chunks(stored))
         try:
             decoder.decode(
                 iter(chunks),
@@ -361,8 +376,8 @@ def decode_stored(
         except SnapshotDamaged as error:
             decode_error = error
         check = chunks.compare(digest=manifest.stored_digest, size_bytes=manifest.stored_size_bytes)
-    plain_digest = None if is_examined else Digest.of_sha256(sha256.digest())
-    return Decoded(url, check, plain_digest, plain_bytes, decode_error)
+    plain_digest = None if skip_plain_digest else Digest.of_sha256(sha256.digest())
+    return DecodedSnapshot(url, check, plain_digest, plain_bytes, decode_error)
 
 
 @dataclass(frozen=True, slots=True)
@@ -390,6 +405,6 @@ def fetch_snapshot(
     file.
     """
     expected_bytes = manifest.database.size_bytes
-    with whole_file(files, destination, overwrite=overwrite, expected_bytes=expected_bytes) as part:
-        decoded = read_plain(archive, manifest, part.write, decoder=decoder, what="fetching")
+    with atomic_file(files, destination, overwrite=overwrite, expected_bytes=expected_bytes) as part:
+        decoded = read_plain(archive, manifest, part.write, decoder=decoder, phase_name="fetching")
     return FetchedSnapshot(destination, decoded.plain_bytes, manifest.plain_digest)

@@ -24,7 +24,7 @@ import yaml
 from real.kubeadm.machines import CommandFailed, Machine, Network, wait_for
 from real.peers.local_cluster import EtcdBinaries
 from tools.container_image import pack_programs
-from tools.kubeadm import Kit
+from tools.kubeadm import KubeadmAssets
 from tools.node_disk import COREDNS_TAG, PAUSE_IMAGE, REGISTRY
 
 API_NAME = "api.rig.invalid"
@@ -39,7 +39,7 @@ _EVERYWHERE = [{"key": "node-role.kubernetes.io/control-plane", "operator": "Exi
 class KubeadmCluster:
     """Machines `cp1`, `cp2` ... with one cluster on them."""
 
-    def __init__(self, network: Network, *, kit: Kit, etcd: EtcdBinaries) -> None:
+    def __init__(self, network: Network, *, kit: KubeadmAssets, etcd: EtcdBinaries) -> None:
         self.network = network
         self.machines: dict[str, Machine] = {}
         self._kit = kit

@@ -43,7 +43,7 @@ def why_not() -> str:
 
 
 @pytest.fixture(scope="session")
-def kubeadm_kit() -> kubeadm.Kit:
+def kubeadm_kit() -> kubeadm.KubeadmAssets:
     """What nodes are made of."""
     obstacle = why_not()
     kit = kubeadm.find(os.environ)
@@ -61,7 +61,7 @@ def _network() -> Iterator[Network]:
         yield network
 
 
-def _cluster(network: Network, kit: kubeadm.Kit, etcd: EtcdBinaries, *, size: int) -> KubeadmCluster:
+def _cluster(network: Network, kit: kubeadm.KubeadmAssets, etcd: EtcdBinaries, *, size: int) -> KubeadmCluster:
     cluster = KubeadmCluster(network, kit=kit, etcd=etcd)
     cluster.init("cp1")
     for number in range(2, size + 1):
@@ -70,7 +70,9 @@ def _cluster(network: Network, kit: kubeadm.Kit, etcd: EtcdBinaries, *, size: in
 
 
 @pytest.fixture
-def kubeadm_cluster(kubeadm_kit: kubeadm.Kit, kube_etcd: EtcdBinaries) -> Iterator[Callable[[int], KubeadmCluster]]:
+def kubeadm_cluster(
+    kubeadm_kit: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries
+) -> Iterator[Callable[[int], KubeadmCluster]]:
     """Make a cluster of this test's own: `cluster = kubeadm_cluster(3)`; half a minute for each node."""
     with _network() as network:
         yield lambda size: _cluster(network, kubeadm_kit, kube_etcd, size=size)
@@ -98,7 +100,7 @@ def make_site(kubeadm_kit, kube_etcd, release_archive, stock_program):
 
 @contextlib.contextmanager
 def protected(
-    size: int, *, kit: kubeadm.Kit, etcd: EtcdBinaries, helm: Path, cron: str = "* * * * *"
+    size: int, *, kit: kubeadm.KubeadmAssets, etcd: EtcdBinaries, helm: Path, cron: str = "* * * * *"
 ) -> Iterator[ProtectedCluster]:
     """Lend a cluster with the chart installed, and an S3 server beside it."""
     with _network() as network, WeedBeside(network.directory / "store", network) as store:
@@ -109,7 +111,7 @@ def protected(
 
 @pytest.fixture(scope="session")
 def _protected(
-    kubeadm_kit: kubeadm.Kit, kube_etcd: EtcdBinaries, stock_program: Callable[[str], Path]
+    kubeadm_kit: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries, stock_program: Callable[[str], Path]
 ) -> Callable[..., contextlib.AbstractContextManager[ProtectedCluster]]:
     return partial(protected, kit=kubeadm_kit, etcd=kube_etcd, helm=stock_program("helm"))
 
@@ -155,7 +157,7 @@ def standing_cluster(_standing: _Standing) -> ProtectedCluster:
 
 
 @pytest.fixture(scope="session")
-def pods_node(kubeadm_kit: kubeadm.Kit, kube_etcd: EtcdBinaries) -> Iterator[KubeadmCluster]:
+def pods_node(kubeadm_kit: kubeadm.KubeadmAssets, kube_etcd: EtcdBinaries) -> Iterator[KubeadmCluster]:
     """One node for all tests of etcd in pods; each has a namespace of its own."""
     with _network() as network:
         yield pods.node_for_pods(network, kit=kubeadm_kit, etcd=kube_etcd)

@@ -30,7 +30,7 @@ from typing import IO, Self, TypeVar
 import psutil
 
 from etcd_dr.adapters.programs import log_tail, start_child
-from tools.kubeadm import Kit
+from tools.kubeadm import KubeadmAssets
 
 BESIDE = "10.0.0.100"
 _BOOT = Path(__file__).with_name("boot.sh")
@@ -148,7 +148,7 @@ class Network:
 class Machine:
     """One machine; made switched off, with a new disk."""
 
-    def __init__(self, network: Network, name: str, *, number: int, kit: Kit) -> None:
+    def __init__(self, network: Network, name: str, *, number: int, kit: KubeadmAssets) -> None:
         self.name = name
         self.number = number
         self.address = f"10.0.0.{number}"

@@ -36,7 +36,7 @@ from real.peers.s3_server import ADMIN
 from real.slow_machine import PATIENT, SLOWNESS_IS_NO_FINDING
 from real.store_settings import key_files
 from tools.container_image import pack_programs
-from tools.kubeadm import Kit
+from tools.kubeadm import KubeadmAssets
 from tools.node_disk import REGISTRY
 
 KEEPER_IMAGE = f"{REGISTRY}/shell:1"
@@ -51,7 +51,7 @@ _KUBELET = "evictionHard: {nodefs.available: 1%, imagefs.available: 1%}\nimageGC
 _MANIFESTS = Path(__file__).with_name("pods.yaml")
 
 
-def node_for_pods(network: Network, *, kit: Kit, etcd: EtcdBinaries) -> KubeadmCluster:
+def node_for_pods(network: Network, *, kit: KubeadmAssets, etcd: EtcdBinaries) -> KubeadmCluster:
     """Return a cluster of one node that runs ordinary pods, and has an image with a shell."""
     cluster = KubeadmCluster(network, kit=kit, etcd=etcd)
     cluster.init("cp1")

@@ -18,7 +18,7 @@ from real.peers.local_cluster import EtcdBinaries
 from real.readme_room import CHECK_INSTALLATION, INSTALL, PROTECT_WITH_HELM, RESTORE
 from real.tutorials import KUBEADM, SYSTEMD
 from tools.image_archive import build_from_checkout
-from tools.kubeadm import Kit
+from tools.kubeadm import KubeadmAssets
 from tools.release import Release, make_chart
 
 RELEASE = Release(__version__, commit="", committed_at=0, registry="ghcr.io/etcd-dr")
@@ -32,7 +32,7 @@ class Site:
 
     machines: list[Machine]
 
-    def __init__(self, network: Network, store: WeedBeside, *, kit: Kit, archive: Path, zstd: Path):
+    def __init__(self, network: Network, store: WeedBeside, *, kit: KubeadmAssets, archive: Path, zstd: Path):
         self.network = network
         self.store = store
         self._kit = kit

@@ -140,7 +140,7 @@ class Plane:
 @contextlib.contextmanager
 def local_plane(cluster: LocalCluster) -> Iterator[Plane]:
     """Lend the members of a cluster as local nodes; what the driver starts dies with this process."""
-    root = cluster.describe_nodes(cluster.directory / "nodes")
+    root = cluster.write_node_files(cluster.directory / "nodes")
     for member in cluster.members:
         _add_local_writer(root / member.name, _program(cluster, member.name))
     cancellation = CancellationSwitch()

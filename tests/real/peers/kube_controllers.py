@@ -13,7 +13,7 @@ from pathlib import Path
 
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.errors import KubernetesError
-from etcd_dr.ports.kubernetes import Document
+from etcd_dr.ports.kubernetes import KubernetesObject
 from real.peers.kube_apiserver import KubeApiserver
 from real.peers.server import Server
 
@@ -58,7 +58,7 @@ class KubeControllers(Server):
         ]
 
 
-def takes_pods(get: Callable[..., Document], namespace: str, *, release: tuple[int, int]) -> bool:
+def takes_pods(get: Callable[..., KubernetesObject], namespace: str, *, release: tuple[int, int]) -> bool:
     """Whether the controllers have given a namespace what its first pod needs. Raises ResourceMissing while they have not."""
     inside = f"/api/v1/namespaces/{namespace}"
     get(f"{inside}/configmaps/kube-root-ca.crt")

@@ -78,7 +78,7 @@ def kube_namespace(kube_apiserver: KubeApiserver) -> str:
 @pytest.fixture(scope="session")
 def kube_programs() -> Path:
     """A directory with a kube-apiserver and its kube-controller-manager."""
-    return next(envtest.find_clusters(os.environ), None) or _missing(_NO_CONTROLLERS)
+    return next(envtest.find_control_plane_dirs(os.environ), None) or _missing(_NO_CONTROLLERS)
 
 
 @pytest.fixture(scope="session")
@@ -114,8 +114,8 @@ def fresh_kube_cluster(
 
 
 def _programs(is_wanted: Callable[[tuple[int, int]], bool], *, otherwise: str) -> Path:
-    for directory in envtest.find_clusters(os.environ):
-        if is_wanted(release_of(directory / envtest.PROGRAM)):
+    for directory in envtest.find_control_plane_dirs(os.environ):
+        if is_wanted(release_of(directory / envtest.API_SERVER)):
             return directory
     pytest.skip(otherwise)
 
@@ -123,8 +123,8 @@ def _programs(is_wanted: Callable[[tuple[int, int]], bool], *, otherwise: str) -
 @contextlib.contextmanager
 def _cluster(programs: Path, etcd_binaries: EtcdBinaries) -> Iterator[KubeApiserver]:
     with (
-        _server(programs / envtest.PROGRAM, etcd_binaries, has_controllers=True) as server,
-        KubeControllers(server, program=programs / envtest.CONTROLLERS),
+        _server(programs / envtest.API_SERVER, etcd_binaries, has_controllers=True) as server,
+        KubeControllers(server, program=programs / envtest.CONTROLLER_MANAGER),
     ):
         yield server
 

@@ -24,10 +24,10 @@ from types import TracebackType
 from typing import Any, Self
 
 from etcd_dr.adapters import local_cluster
-from etcd_dr.adapters.etcd_programs import InstalledPrograms, named_directories
-from etcd_dr.adapters.local_cluster import MemberSettings
+from etcd_dr.adapters.etcd_programs import InstalledPrograms, tool_directories_from_environment
+from etcd_dr.adapters.local_cluster import LocalMemberSettings
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
-from etcd_dr.adapters.member_probe import told_plainly
+from etcd_dr.adapters.member_probe import translate_http_errors
 from etcd_dr.adapters.programs import free_ports
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable, ToolMissing
 from fakes.loopback import client_tls
@@ -52,7 +52,7 @@ class EtcdBinaries:
 def find_etcd_binaries(environ: Mapping[str, str]) -> tuple[EtcdBinaries, ...]:
     """Return every etcd at hand, oldest version first: of the directories that the environment names, `.tools`, and PATH."""
     tools = environ.get("ETCD_DR_TOOLS_DIR") or ".tools"
-    places = [path.absolute() for path in named_directories({**environ, "ETCD_DR_TOOLS_DIR": tools})]
+    places = [path.absolute() for path in tool_directories_from_environment({**environ, "ETCD_DR_TOOLS_DIR": tools})]
     found = InstalledPrograms(places, search_path=environ.get("PATH", "")).find("etcd")
     beside = {each: [each.path.with_name(name) for name in ("etcdctl", "etcdutl")] for each in found}
     return tuple(
@@ -182,7 +182,7 @@ class EtcdGateway:
 
     def _request(self, method: str, path: str, body: bytes | None) -> tuple[int, bytes]:
         try:
-            with told_plainly(self.endpoint, seconds=self._timeout_seconds):
+            with translate_http_errors(self.endpoint, seconds=self._timeout_seconds):
                 connection = self._connection or self._connect()
                 connection.request(method, path, body)
                 answer = connection.getresponse()
@@ -221,7 +221,7 @@ class EtcdProcess(local_cluster.EtcdProcess):
 
     is_learner = False
 
-    def __init__(self, settings: MemberSettings, *, binaries: EtcdBinaries, **more: Any) -> None:
+    def __init__(self, settings: LocalMemberSettings, *, binaries: EtcdBinaries, **more: Any) -> None:
         super().__init__(settings, etcd=binaries.etcd, **more)
         self._binaries = binaries
 
@@ -234,8 +234,8 @@ class EtcdProcess(local_cluster.EtcdProcess):
     def binaries(self, binaries: EtcdBinaries) -> None:
         self._binaries, self.etcd = binaries, binaries.etcd
 
-    def _failed(self, kind: type[EtcdError], message: str) -> EtcdError:
-        failure = super()._failed(kind, message)
+    def _make_error(self, kind: type[EtcdError], message: str) -> EtcdError:
+        failure = super()._make_error(kind, message)
         failure.add_note(str(failure.context["log"]))  # the test's report has it then
         return failure
 
@@ -260,10 +260,10 @@ class EtcdProcess(local_cluster.EtcdProcess):
 
     def stop(self, *, deadline_seconds: float = 20.0) -> None:
         """Ask the process to end (SIGTERM), wait for it, and kill it when the deadline passes."""
-        if self._process is None or not self._is_ours_running:
-            with self._successor() as other:
+        if self._process is None or not self._is_child_running:
+            with self._find_external_process() as other:
                 if other is not None:
-                    other.end(until=time.monotonic() + deadline_seconds)
+                    other.terminate(until=time.monotonic() + deadline_seconds)
             return
         self.resume()  # a paused process would never see the request
         self._process.terminate()
@@ -274,7 +274,7 @@ class EtcdProcess(local_cluster.EtcdProcess):
 
     def pause(self) -> None:
         """Stand the process still (SIGSTOP): its sockets stay open and nothing answers, as on a stalled host."""
-        if self._process is not None and self._is_ours_running:
+        if self._process is not None and self._is_child_running:
             stand_still(self._process)
 
     def resume(self) -> None:
@@ -335,13 +335,13 @@ class LocalCluster(local_cluster.LocalCluster):
             valid_for=self.settings.certificates_valid_for,
         )
 
-    def form(self, *, deadline_seconds: float = 60.0) -> None:
+    def bootstrap(self, *, deadline_seconds: float = 60.0) -> None:
         """Start all members for the first time, and wait until each is healthy and reports a cluster version.
 
         A new cluster can be healthy for several seconds before its leader sets the cluster version. A member that
         joins during that time exits with "incompatible with current running cluster".
         """
-        super().form(deadline_seconds=deadline_seconds)
+        super().bootstrap(deadline_seconds=deadline_seconds)
         for member in self.members:
             with member.gateway(timeout_seconds=1.0) as gateway:
                 member.wait_until(gateway.has_cluster_version, deadline_seconds=deadline_seconds)
@@ -372,7 +372,7 @@ class LocalCluster(local_cluster.LocalCluster):
         """Add a member that does not vote, start it, and return it once it serves."""
         [client_port, peer_port] = free_ports(2)
         known = {member.name: member.settings.peer_url for member in self.members}
-        learner = self._process(self._settings(name, client_port, peer_port))
+        learner = self._make_process(self._make_settings(name, client_port, peer_port))
         self._register_learner(learner.settings.peer_url, deadline_seconds=deadline_seconds)
         learner.settings = replace(
             learner.settings,
@@ -425,7 +425,7 @@ class LocalCluster(local_cluster.LocalCluster):
                 with member.gateway(timeout_seconds=1.0) as gateway:
                     member.wait_until(lambda: _lists(gateway, peer_url), deadline_seconds=deadline_seconds)
 
-    def _process(self, settings: MemberSettings) -> EtcdProcess:
+    def _make_process(self, settings: LocalMemberSettings) -> EtcdProcess:
         log = self.directory / f"{settings.name}.log"
         return EtcdProcess(settings, binaries=self.binaries, log=log, client_tls=self.client_tls)
 

@@ -103,4 +103,4 @@ class NodeOfFiles:
 
     def _shell(self) -> ShellWithLogin:
         program = tuple(word.replace("BIN", str(self.bin)) for word in self._program)
-        return self.shell("cp1", place="here", cancellation=CancellationSwitch(), program=program)
+        return self.shell("cp1", location="here", cancellation=CancellationSwitch(), program=program)

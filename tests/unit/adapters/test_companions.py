@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.adapters.companions import LocalFiles, NodeFiles
+from etcd_dr.adapters.companions import LocalCompanionSource, NodeCompanionSource
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.domain.snapshots.companions import CompanionLimits
 from etcd_dr.errors import Cancelled
-from etcd_dr.ports.machine import CompanionSource, GatheredFiles
+from etcd_dr.ports.files import CompanionSource, GatheredFiles
 from etcd_dr.workflows.companions import find_missing_companions
 from fakes.control_plane import FakeControlPlane
 from fakes.shorthand import companions
@@ -59,7 +59,7 @@ def test_local_files(pki: Path, paths: str, limits: dict[str, int], taken: str, 
     (pki.parent / "large").write_bytes(bytes(100))
     os.mkfifo(pki.parent / "pipe")
 
-    found = gather(LocalFiles([os.path.normpath(pki / path) for path in paths.split()]), **limits)
+    found = gather(LocalCompanionSource([os.path.normpath(pki / path) for path in paths.split()]), **limits)
 
     def short(name: str) -> str:
         return name.removeprefix(f"local{pki.parent}/").removeprefix("pki/")
@@ -77,7 +77,7 @@ def test_gathering_can_be_stopped(pki: Path) -> None:
     switch.cancel("SIGTERM")
 
     with pytest.raises(Cancelled):
-        LocalFiles([str(pki)]).gather(limits=CompanionLimits(), cancellation=switch)
+        LocalCompanionSource([str(pki)]).gather(limits=CompanionLimits(), cancellation=switch)
 
 
 KEY, ENC = "/etc/kubernetes/pki/ca.key", "/etc/kubernetes/enc.yaml"
@@ -94,7 +94,7 @@ def plane_with_files() -> FakeControlPlane:
 def test_each_nodes_files_carry_its_name_and_one_that_cannot_be_reached_is_told() -> None:
     """What kubeadm may have made counts only where it is; what was named and is not there is missing."""
     plane = plane_with_files()
-    source = NodeFiles(lambda: plane, paths=[ENC], optional=[KEY, "/etc/kubernetes/super-admin.conf"])
+    source = NodeCompanionSource(lambda: plane, paths=[ENC], optional=[KEY, "/etc/kubernetes/super-admin.conf"])
 
     found = gather(source)
     plane.node("cp1").deny()

@@ -21,7 +21,7 @@ from etcd_dr import linux
 from etcd_dr.adapters.context import (
     CancellationSwitch,
     EventLog,
-    EventsBesideAnswer,
+    FilteredEventSink,
     ServiceClock,
     SystemClock,
     SystemTokens,
@@ -104,7 +104,7 @@ def test_text_is_one_line_whatever_a_value_holds() -> None:
 def test_what_an_answer_says_is_not_logged_as_well() -> None:
     """Nobody reads a warning twice; what the answer does not say is still told."""
     events = RecordingEvents()
-    beside = EventsBesideAnswer(events, said_in_answer=frozenset({"snapshot.warning"}))
+    beside = FilteredEventSink(events, suppressed_events=frozenset({"snapshot.warning"}))
 
     beside.emit("snapshot.warning", level="warning", reason="x")
     beside.emit("snapshot.not_discarded", level="warning", reason="y")
@@ -149,13 +149,13 @@ def test_tokens_are_48_bits_in_lowercase_hex_and_differ() -> None:
 _FREE_AND_MEASURE = """
 import re, sys
 from pathlib import Path
-from etcd_dr.adapters.context import steady_allocator
+from etcd_dr.adapters.context import configure_allocator
 
 def private_bytes():
     return int(re.search(r"RssAnon:\\s+(\\d+)", Path("/proc/self/status").read_text())[1]) * 1024
 
-steady_allocator()
-steady_allocator()  # every entry into the pipeline calls it
+configure_allocator()
+configure_allocator()  # every entry into the pipeline calls it
 del (large := [bytearray(8 << 20)])[:]
 before = private_bytes()
 pinned, parts = [], []

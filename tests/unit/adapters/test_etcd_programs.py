@@ -12,10 +12,10 @@ import zstandard
 
 from etcd_dr import __version__
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
-from etcd_dr.adapters.packed_program import ReleasedArchive, UnpackedArchive, started, this_architecture
+from etcd_dr.adapters.release_archive import ExtractedRelease, ReleaseArchiveFile, extract_and_start, local_architecture
 from etcd_dr.adapters.scratch import LocalScratchDirectories
 from etcd_dr.cli.demo import find_etcd
-from etcd_dr.domain.etcd_version import EtcdVersion, choose_version, plain_environment
+from etcd_dr.domain.etcd_version import EtcdVersion, choose_version, without_etcd_variables
 from etcd_dr.errors import FileUnreadable, ToolFailed, UsageError
 from etcd_dr.ports.programs import find_restore_tools
 from fakes.etcd_programs import FakePrograms
@@ -116,7 +116,7 @@ def test_variables_of_etcds_programs_are_left_out() -> None:
     """Each of them is a flag to them; everything else (PATH, LANG) stays."""
     environ = {"PATH": "/bin", "ETCD_NAME": "x", "ETCDCTL_KEY": "y", "ETCDUTL_WRITE_OUT": "z", "ETCDCTL_API": "2"}
 
-    assert plain_environment(environ) == {"PATH": "/bin", "ETCDCTL_API": "3"}
+    assert without_etcd_variables(environ) == {"PATH": "/bin", "ETCDCTL_API": "3"}
 
 
 def test_demo_says_how_to_get_an_etcd(tmp_path: Path) -> None:
@@ -142,7 +142,7 @@ def test_demo_takes_the_newest_3_5_or_else_the_newest_and_what_is_named_first(tm
     assert chosen_after({"etcd-b": "3.5.9", "etcd-c": "3.5.16+k3s1"}) == "etcd-c"
 
 
-NAME = f"etcd-dr-{__version__}-linux-{this_architecture()}"
+NAME = f"etcd-dr-{__version__}-linux-{local_architecture()}"
 
 
 @pytest.fixture
@@ -169,13 +169,13 @@ def released(unpacked: Path, tmp_path: Path) -> Path:
 @pytest.mark.parametrize("is_file", [True, False], ids=["a release's file", "what was unpacked"])
 def test_program_starts_from_what_was_packed(*, is_file: bool, released: Path, unpacked: Path, tmp_path: Path) -> None:
     """With etcd's programs, on a machine that has gzip alone; nothing stays behind."""
-    packed = ReleasedArchive(released) if is_file else UnpackedArchive(unpacked)
+    packed = ReleaseArchiveFile(released) if is_file else ExtractedRelease(unpacked)
     kit, scratch = tmp_path / packed.archive.name, tmp_path / "scratch"
     scratch.mkdir()
 
     with kit.open("wb") as file:
         packed.pack(file.write)
-    with started(kit, packed.archive, scratch=LocalScratchDirectories(scratch)) as found:
+    with extract_and_start(kit, packed.archive, scratch=LocalScratchDirectories(scratch)) as found:
         assert found.version == __version__
         assert found.restorer.version_for(EtcdVersion(3, 6, 4)) == EtcdVersion(3, 6, 17)
 
@@ -187,25 +187,28 @@ def test_program_starts_from_what_was_packed(*, is_file: bool, released: Path, u
 def test_file_that_is_no_archive_of_ours_is_refused(released: Path, tmp_path: Path) -> None:
     """Before anything of a kit is written."""
     with pytest.raises(UsageError):
-        ReleasedArchive(tmp_path / "etcd-v3.6.17-linux-amd64.tar.gz")
+        ReleaseArchiveFile(tmp_path / "etcd-v3.6.17-linux-amd64.tar.gz")
     released.write_bytes(released.read_bytes()[:100])
 
     with pytest.raises(FileUnreadable):
-        ReleasedArchive(released)
+        ReleaseArchiveFile(released)
 
 
 def test_archive_for_another_machine_is_told_from_a_broken_one(released: Path, unpacked: Path, tmp_path: Path) -> None:
     """The one is tried elsewhere, the other is replaced."""
-    archive, scratch = ReleasedArchive(released).archive, LocalScratchDirectories(tmp_path)
-    other = replace(archive, name=archive.name.replace(this_architecture(), "riscv64"))
+    archive, scratch = ReleaseArchiveFile(released).archive, LocalScratchDirectories(tmp_path)
+    other = replace(archive, name=archive.name.replace(local_architecture(), "riscv64"))
     with (
         pytest.raises(ToolFailed, match="is built for riscv64"),
-        started(tmp_path / other.name, other, scratch=scratch),
+        extract_and_start(tmp_path / other.name, other, scratch=scratch),
     ):
         pass
 
     (unpacked / "bin" / "etcd-dr").write_text("#!/bin/sh\necho 'GLIBC_2.38 not found' >&2; exit 1\n")
     with (tmp_path / archive.name).open("wb") as file:
-        UnpackedArchive(unpacked).pack(file.write)
-    with pytest.raises(ToolFailed, match="not found"), started(tmp_path / archive.name, archive, scratch=scratch):
+        ExtractedRelease(unpacked).pack(file.write)
+    with (
+        pytest.raises(ToolFailed, match="not found"),
+        extract_and_start(tmp_path / archive.name, archive, scratch=scratch),
+    ):
         pass

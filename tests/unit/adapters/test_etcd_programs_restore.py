@@ -11,22 +11,22 @@ import pytest
 from etcd_dr import boltdb
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.etcd_programs import InstalledPrograms
-from etcd_dr.adapters.programs import Completed, run_program
-from etcd_dr.adapters.restorer import EtcdutlRestorer, explain
+from etcd_dr.adapters.programs import ProgramResult, run_program
+from etcd_dr.adapters.restorer import EtcdutlRestorer, restore_error
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.database import DATABASE
+from etcd_dr.domain.database import MEMBER_DATABASE_PATH
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.recovery.new_cluster import expected_ids
 from etcd_dr.errors import Cancelled, EtcdDrError, LocalStorageFull, SnapshotDamaged, ToolFailed, ToolMissing
-from etcd_dr.ports.programs import EtcdProgram, RestoreOrder
+from etcd_dr.ports.programs import EtcdProgram, MemberRestoreRequest
 from fakes.etcd_database import EtcdDatabase
 
-ORDER = RestoreOrder(Path("/s/a.db"), Path("/d/m1"), "m1", ("http://a:2380",), {"m1": ("http://a:2380",)}, "t")
+ORDER = MemberRestoreRequest(Path("/s/a.db"), Path("/d/m1"), "m1", ("http://a:2380",), {"m1": ("http://a:2380",)}, "t")
 TOOL = EtcdProgram("etcdutl", Path("/opt/etcdutl"), EtcdVersion(3, 5, 30))
 
 
 def explained(output: str, *, status: int = 1) -> EtcdDrError:
-    return explain(Completed(status, output.encode()), order=ORDER, tool=TOOL, place="/d")
+    return restore_error(ProgramResult(status, output.encode()), request=ORDER, tool=TOOL, directory="/d")
 
 
 @pytest.mark.parametrize(
@@ -72,12 +72,12 @@ def test_members_of_before_do_not_stay_behind_etcdctl(tmp_path: Path) -> None:
     program.write_text(LEAVES_THE_LIST)
     program.chmod(0o755)
     cluster = {"m1": ("https://10.0.0.4:2380",), "m2": ("https://10.0.0.5:2380", "https://10.0.0.5:2381")}
-    order = RestoreOrder(source, data_dir, "m1", cluster["m1"], cluster, token="new")
+    order = MemberRestoreRequest(source, data_dir, "m1", cluster["m1"], cluster, token="new")
 
     restorer = EtcdutlRestorer(InstalledPrograms([tmp_path]))
     restorer.restore(order, server=EtcdVersion(3, 4, 23), cancellation=CancellationSwitch())
 
-    found, before = (boltdb.examine(path, with_hash_kv=True) for path in (data_dir / DATABASE, source))
+    found, before = (boltdb.examine(path, with_hash_kv=True) for path in (data_dir / MEMBER_DATABASE_PATH, source))
     assert found.is_intact
     assert found.status is not None
     assert before.status is not None

@@ -9,7 +9,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.adapters.member_pages import HttpAnswer, PageMalformed, read_checks, read_clock, read_health, read_metrics
+from etcd_dr.adapters.member_responses import (
+    MalformedResponse,
+    MemberHttpResponse,
+    read_checks,
+    read_clock,
+    read_health,
+    read_metrics,
+)
 
 NOON = datetime(2026, 8, 20, 12, tzinfo=UTC)
 
@@ -36,8 +43,8 @@ process_start_time_seconds 1.79537719011e+09
 """
 
 
-def page(body: str | bytes, *, status: int = 200, date: str | None = None) -> HttpAnswer:
-    return HttpAnswer(status, body.encode() if isinstance(body, str) else body, date)
+def page(body: str | bytes, *, status: int = 200, date: str | None = None) -> MemberHttpResponse:
+    return MemberHttpResponse(status, body.encode() if isinstance(body, str) else body, date)
 
 
 @pytest.mark.parametrize(
@@ -59,7 +66,7 @@ def test_health_is_read_in_the_forms_of_all_versions(body: str, is_healthy: bool
 @pytest.mark.parametrize("body", ["", "ok", "[]", "1", '{"healthy":"true"}', "{" * 5000, "\xff"])
 def test_other_documents_are_not_taken_for_health(body: str) -> None:
     """A proxy's error page must not read as "unhealthy", let alone as "healthy"."""
-    with pytest.raises(PageMalformed):
+    with pytest.raises(MalformedResponse):
         read_health(page(body))
 
 
@@ -106,7 +113,7 @@ def test_metrics_give_what_rules_read_and_nothing_else() -> None:
 )
 def test_other_texts_are_not_taken_for_metrics(body: str | bytes) -> None:
     """Also another program's metrics: without one of etcd's there is nothing to judge."""
-    with pytest.raises(PageMalformed):
+    with pytest.raises(MalformedResponse):
         read_metrics(page(body))
 
 
@@ -125,7 +132,7 @@ def test_no_page_brings_anything_but_a_value_or_malformed(body: bytes) -> None:
     for read in (read_health, read_checks, read_metrics):
         try:
             read(page(body))
-        except PageMalformed:
+        except MalformedResponse:
             continue
 
 

@@ -64,7 +64,7 @@ def visit(
 ) -> HttpProbe:
     """Visit a server that answers so; with a certificate to show, it asks for ours."""
     with PageServer(answer, tls=shows and server_tls(shows, verify_mode=ssl.CERT_REQUIRED)) as server:
-        return (by or probe()).visit(server.url, deadline=deadline)
+        return (by or probe()).probe_http(server.url, deadline=deadline)
 
 
 def failures(seen: HttpProbe) -> str:
@@ -80,7 +80,7 @@ def authority(tmp_path: Path) -> LocalAuthority:
 def test_one_connection_serves_all_pages_in_the_order_in_which_they_need_more_of_the_cluster() -> None:
     """503 is how etcd says no."""
     with PageServer(serving(health=response('{"health":"false","reason":"ALARM NOSPACE"}', status=503))) as server:
-        seen = probe().visit(server.url, deadline=PATIENT)
+        seen = probe().probe_http(server.url, deadline=PATIENT)
 
     assert (server.requests, failures(seen)) == (list(GOOD), "ok ok ok ok")
     assert (seen.versions.value, seen.command_line.value) == (StoredVersions("3.5.0", "3.5.0"), ("etcd", "--name=m1"))
@@ -112,7 +112,7 @@ def test_each_page_fails_with_its_own_code(answer: Answer, codes: str) -> None:
 
 def test_connection_that_is_closed_after_a_page_is_not_made_again_behind_the_budgets_back() -> None:
     with PageServer(serving(livez=response("ok", headers="Connection: close"))) as server:
-        seen = probe().visit(server.url, deadline=PATIENT)
+        seen = probe().probe_http(server.url, deadline=PATIENT)
 
     assert (server.requests, seen.live.is_known, seen.metrics.failure is not None) == (["/livez"], True, True)
 
@@ -154,7 +154,7 @@ def test_pause_of_our_own_is_no_difference_of_clocks_and_without_a_date_there_is
 
     assert reading is not None
     assert abs(reading.offset_seconds) <= reading.resolution_seconds + 0.05
-    assert reading.certain_seconds < 0.1
+    assert reading.min_skew_seconds < 0.1
     assert visit(lambda _: response("ok", date=None)).clock.failure_code == "http.malformed"
 
 
@@ -162,7 +162,7 @@ def test_member_that_ends_amid_the_handshake_is_unreachable() -> None:
     """It was killed, or is just starting anew; that says nothing against its certificate."""
     # All of its first word is read: what was left unread would make a reset of the end.
     with listening(lambda connection: connection.recv(1 << 16)) as port:
-        seen = probe().visit(f"https://127.0.0.1:{port}", deadline=PATIENT)
+        seen = probe().probe_http(f"https://127.0.0.1:{port}", deadline=PATIENT)
 
     assert seen.health.failure_code == "etcd.unreachable"
 
@@ -205,14 +205,14 @@ def test_plain_port_behind_an_https_url_is_a_tls_failure() -> None:
 def test_rotated_files_are_read_again_and_an_encrypted_key_never_asks_the_terminal(authority: LocalAuthority) -> None:
     """A prompt would hang the operator for ever."""
     subject = probe(authority.issue("client", serves=False))
-    first = subject.own_certificates().value
+    first = subject.local_certificates().value
 
     tls = authority.issue("client", serves=False)
     key = serialization.load_pem_private_key(tls.key.read_bytes(), password=None)
     locked = serialization.BestAvailableEncryption(b"secret")
     tls.key.write_bytes(key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, locked))
 
-    assert subject.own_certificates().value[0].serial != first[0].serial
+    assert subject.local_certificates().value[0].serial != first[0].serial
     assert visit(serving(), subject, shows=authority.issue("server")).health.failure_code == "config"
 
 
@@ -225,7 +225,7 @@ def test_unusable_files_are_an_answer_with_the_file_in_it(
         path.write_text(content)
     subject = probe(cacert=path)
 
-    own, seen = subject.own_certificates(), visit(serving(), subject, shows=authority.issue("server"))
+    own, seen = subject.local_certificates(), visit(serving(), subject, shows=authority.issue("server"))
 
     assert own.failure_code == seen.health.failure_code == "config"
     assert str(path) in own.failure.message

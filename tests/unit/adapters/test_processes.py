@@ -13,14 +13,14 @@ import psutil
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.processes import FoundProcess, find_process, runs_etcd_on
-from etcd_dr.adapters.programs import DeadlinePassed, Write, run_program
+from etcd_dr.adapters.processes import ProcessHandle, etcd_data_dir_matcher, find_process
+from etcd_dr.adapters.programs import ProgramTimeout, Write, run_program
 from etcd_dr.errors import Cancelled
 from fakes.until import until
 
 
 @contextlib.contextmanager
-def waiting(mark: Path, setup: str = ":") -> Iterator[tuple[subprocess.Popen[bytes], FoundProcess]]:
+def waiting(mark: Path, setup: str = ":") -> Iterator[tuple[subprocess.Popen[bytes], ProcessHandle]]:
     """Lend a process that waits for the end of its input, and the handle by which it was found."""
     command = ["sh", "-c", f"{setup}; echo ready; read -r _", str(mark)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -35,13 +35,13 @@ def test_process_is_asked_to_end_and_killed_shortly_before_the_deadline(
 ) -> None:
     with waiting(tmp_path, setup) as (process, found):
         assert found.pid == process.pid
-        assert found.end(until=time.monotonic() + seconds)
+        assert found.terminate(until=time.monotonic() + seconds)
         assert process.wait() == status
 
 
 def test_neither_a_reused_number_nor_a_process_that_was_not_waited_for_counts(tmp_path: Path) -> None:
     with waiting(tmp_path) as (process, found):
-        assert FoundProcess.open(process.pid, lambda words: "somebody else" in words) is None
+        assert ProcessHandle.open(process.pid, lambda words: "somebody else" in words) is None
         process.kill()
         found.wait(60)
 
@@ -63,7 +63,7 @@ def test_neither_a_reused_number_nor_a_process_that_was_not_waited_for_counts(tm
 )
 def test_etcd_is_known_by_its_data_directory(command: list[str], is_it: bool) -> None:
     """However the flag is written, and nothing else."""
-    assert runs_etcd_on("/d")(command) is is_it
+    assert etcd_data_dir_matcher("/d")(command) is is_it
 
 
 LEAVES_ONE_BEHIND = 'sleep 600 & echo $! > "$0.part"; mv "$0.part" "$0"'
@@ -83,7 +83,7 @@ def is_gone(note: Path) -> bool:
 
 
 def test_deadline_holds_where_the_program_left_another_one_behind(note: Path) -> None:
-    with pytest.raises(DeadlinePassed):
+    with pytest.raises(ProgramTimeout):
         run_program(["sh", "-c", LEAVES_ONE_BEHIND, str(note)], deadline=2, cancellation=CancellationSwitch())
 
     until(lambda: not note.exists() or is_gone(note))

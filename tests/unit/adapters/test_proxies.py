@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.adapters.proxies import is_named, proxy_for
+from etcd_dr.adapters.proxies import matches_no_proxy, proxy_for
 from rows import rows
 
 HOSTS = {
@@ -17,7 +17,7 @@ HOSTS = {
 
 @rows("host, port, its, others", HOSTS)
 def test_entries_are_read_as_curl_and_go_read_them(host: str, port: int | None, its: str, others: str) -> None:
-    assert [entry for entry in f"{its} {others}".split() if is_named(host, port, by=entry)] == its.split()
+    assert [entry for entry in f"{its} {others}".split() if matches_no_proxy(host, port, entry=entry)] == its.split()
 
 
 def test_proxy_of_the_scheme_is_taken_and_may_lack_its_own(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -51,8 +51,8 @@ def test_plain_key_signs_without_any_program(tmp_path: Path, monkeypatch: pytest
 
     key = read_signing_key(written(tmp_path / "key", body), events=RecordingEvents())
 
-    assert key.public == PUBLIC
-    assert SshSignature.parse(key.sign(b"{}", namespace="x")).is_of(b"{}", namespace="x")
+    assert key.public_key == PUBLIC
+    assert SshSignature.parse(key.sign(b"{}", namespace="x")).is_valid_for(b"{}", namespace="x")
 
 
 RSA = rsa.generate_private_key(65537, 2048)
@@ -90,7 +90,7 @@ def test_public_file_means_the_private_one_beside_it_which_is_used_although_othe
 
     key = read_signing_key(written(tmp_path / "key.pub", PUBLIC.encode()), events=events)
 
-    assert SshSignature.parse(key.sign(b"{}", namespace="x")).is_of(b"{}", namespace="x")
+    assert SshSignature.parse(key.sign(b"{}", namespace="x")).is_valid_for(b"{}", namespace="x")
     assert [told.fields["mend"] for told in events.of("signing_key.readable_by_others")] == [f"chmod 600 {private}"]
 
 
@@ -99,7 +99,7 @@ def test_program_that_hangs_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     written(tmp_path / "ssh-keygen", b"#!/bin/sh\nexec sleep 600\n", mode=0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
     key = read_signing_key(
-        written(tmp_path / "key", PUBLIC.encode()), events=RecordingEvents(), program=SshKeygen(patience_seconds=0.1)
+        written(tmp_path / "key", PUBLIC.encode()), events=RecordingEvents(), program=SshKeygen(timeout_seconds=0.1)
     )
 
     with pytest.raises(ToolFailed, match="ssh-keygen timed out"):

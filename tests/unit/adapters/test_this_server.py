@@ -9,8 +9,8 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.connections import parse_endpoint
-from etcd_dr.adapters.local_listeners import pages_elsewhere
-from etcd_dr.adapters.this_server import find_server
+from etcd_dr.adapters.local_listeners import find_local_http_urls
+from etcd_dr.adapters.local_server import find_server
 
 
 def write(file: Path, text: str = "") -> None:
@@ -28,7 +28,7 @@ def test_server_is_found_where_its_settings_have_moved_it_with_the_flags_of_its_
 
     assert server is not None
     assert server.token_file == "/data/k3s/server/token"
-    assert "--node-ip=10.0.0.1" in server.restore("/root/etcd.db")
+    assert "--node-ip=10.0.0.1" in server.restore_command("/root/etcd.db")
 
 
 def test_agent_and_server_without_etcd_are_no_such_server(tmp_path: Path) -> None:
@@ -52,9 +52,9 @@ def test_place_of_the_pages_is_read_from_a_members_config_file(command: str, tmp
     with subprocess.Popen(waits, executable=sys.executable, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         assert process.stdout is not None
         process.stdout.readline()
-        found = pages_elsewhere(parse_endpoint("https://127.0.0.1:12379"))
-        at_another_port = pages_elsewhere(parse_endpoint("https://127.0.0.1:12380"))
-        on_another_machine = pages_elsewhere(
+        found = find_local_http_urls(parse_endpoint("https://127.0.0.1:12379"))
+        at_another_port = find_local_http_urls(parse_endpoint("https://127.0.0.1:12380"))
+        on_another_machine = find_local_http_urls(
             parse_endpoint("https://192.0.2.1:12379")
         )  # only ever bound, never dialled
 

@@ -14,7 +14,7 @@ from etcd_dr.adapters.webhook_payloads import generic_body, pagerduty_events, sl
 from etcd_dr.adapters.webhooks import PAGERDUTY_URL, Webhook
 from etcd_dr.config.model import NotificationSection
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.operator.notifications import ConditionChange, Item, Notification
+from etcd_dr.domain.operator.notifications import ConditionChange, Notification, NotificationItem
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, FileUnreadable, NotificationFailed, NotificationRefused
 from etcd_dr.hints import ShellCommand, hint
 from fakes.clock import MORNING
@@ -317,7 +317,7 @@ def test_usual_address_of_pagerduty_need_not_be_known() -> None:
 def test_commands_have_their_own_lines_and_are_never_truncated() -> None:
     long_command = f"rm -r /var/lib/etcd/{'x' * 1000}"
     next_step = hint("Check it:", ShellCommand("cat a > b"), "Then remove it:", ShellCommand(long_command))
-    item = Item(ConditionChange.RAISED, replace(LOST, next_step=next_step), MORNING)
+    item = NotificationItem(ConditionChange.RAISED, replace(LOST, next_step=next_step), MORNING)
     notification = Notification("prod", MORNING, (item,))
 
     slack_lines = [line.strip() for line in slack_body(notification)["text"].splitlines()]

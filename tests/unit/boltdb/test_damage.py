@@ -157,7 +157,7 @@ def test_damage_that_costs_nothing_is_a_warning(code: str, file: Sixty) -> None:
 def test_findings_say_where_and_one_damaged_page_hides_no_other() -> None:
     file = bend(Sixty(), "leaf.flags=0; first_leaf.page_id=1")
 
-    found = {finding.code: finding.where for finding in examine(file.sealed()).errors}
+    found = {finding.code: finding.location for finding in examine(file.sealed()).errors}
 
     assert (found["page.type"], "page.self_id" in found) == (f"bucket key, page {file.leaf.page_id}", True)
 
@@ -222,7 +222,7 @@ def test_malformed_records_of_small_buckets_are_errors(change: dict[bytes, Conte
     [finding] = examined(change).findings
 
     assert finding.code == "record.malformed"
-    assert finding.where.startswith(f"bucket {next(iter(change)).decode()}, ")
+    assert finding.location.startswith(f"bucket {next(iter(change)).decode()}, ")
 
 
 SOUND, NAMELESS = (key_value(key, create=2, mod=2, version=1) for key in (b"/a", b""))
@@ -243,7 +243,7 @@ RECORDS = {
 def test_key_values_must_be_what_etcd_writes(stored: bytes, code: str) -> None:
     [finding] = examined({KEY: {revision_key(2, 0): stored}}).findings
 
-    assert (finding.code, "revision 2_0" in finding.where) == (code, True)
+    assert (finding.code, "revision 2_0" in finding.location) == (code, True)
 
 
 def test_one_revision_stored_twice_is_out_of_order() -> None:

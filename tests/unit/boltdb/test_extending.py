@@ -15,12 +15,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_dr import boltdb
-from etcd_dr.boltdb.extending import cut_behind_pages, extend_database
+from etcd_dr.boltdb.extending import extend_database, truncate_after_pages
 from etcd_dr.boltdb.peek import open_buckets
-from etcd_dr.boltdb.records import NewRecords, OldRecords, leases_in_use, left_out
-from etcd_dr.boltdb.source import opened
-from etcd_dr.domain.changes.payload import Changes, place_of
-from etcd_dr.domain.protobuf import encoded_field, message_of, signed
+from etcd_dr.boltdb.records import NewRecords, OldRecords, leases_in_use, plan_compaction
+from etcd_dr.boltdb.source import open_source
+from etcd_dr.domain.changes.payload import ChangeBatch, revision_key
+from etcd_dr.domain.protobuf import encode_field, parse_protobuf, to_int64
 from etcd_dr.errors import SnapshotDamaged
 from fakes.bolt_file import BoltFile, Shape
 from fakes.etcd_database import EtcdDatabase
@@ -48,12 +48,12 @@ def test_what_is_behind_the_pages_is_cut_off(behind: bytes, tmp_path: Path) -> N
     database, path = EtcdDatabase.of_keys(10).to_bytes(), tmp_path / "x.db"
     path.write_bytes(database + behind)
 
-    cut_behind_pages(path)
+    truncate_after_pages(path)
 
     assert path.read_bytes() == database
 
 
-def split(history: EtcdHistory, at: int) -> tuple[EtcdHistory, Changes]:
+def split(history: EtcdHistory, at: int) -> tuple[EtcdHistory, ChangeBatch]:
     """Return the history up to a revision, and what came later."""
     base = copy(history)
     base.records = [record for record in history.records if record.main <= at]
@@ -67,8 +67,8 @@ def indexed(records: list[tuple[bytes, bytes]]) -> dict[bytes, tuple[int, int]]:
     index: dict[bytes, tuple[int, int]] = {}
     known: set[bytes] = set()
     for place, stored in records:
-        message = message_of(stored)
-        key, main = message.texts[1], int.from_bytes(place[:8])
+        message = parse_protobuf(stored)
+        key, main = message.byte_strings[1], int.from_bytes(place[:8])
         if len(place) == 18:
             index.pop(key, None)
         elif key not in known:
@@ -99,7 +99,7 @@ def last_of(history: EtcdHistory) -> list[Any]:
 
 
 @contextmanager
-def about_to_extend(file: BoltFile, later: Changes) -> Iterator[tuple[Path, NewRecords]]:
+def about_to_extend(file: BoltFile, later: ChangeBatch) -> Iterator[tuple[Path, NewRecords]]:
     """Yield the file and the later records; afterwards it must be whole, and no branch thinner than one was."""
     with tempfile.TemporaryDirectory() as directory, NewRecords(Path(directory)) as records:
         path = Path(directory, "db")
@@ -117,9 +117,9 @@ def test_later_records_are_as_etcd_would_have_written_them(
 ) -> None:
     """Every record is there, and no lease of a living key is missing among the idle ones."""
     base, later = split(history, 1 + int(share * (history.revision - 1)))
-    granted = LEASE | {(100 + n).to_bytes(8): encoded_field(1, 100 + n) + encoded_field(2, 60) for n in range(idle)}
+    granted = LEASE | {(100 + n).to_bytes(8): encode_field(1, 100 + n) + encode_field(2, 60) for n in range(idle)}
     with about_to_extend(BoltFile(base.buckets() | {b"lease": granted}, shape), later) as (path, records):
-        with opened(path) as source:
+        with open_source(path) as source:
             old = OldRecords(source, records.hasher)
             assert old.bucket(b"lease") == granted
             leases = leases_in_use(old, records.rows, known=())
@@ -132,7 +132,8 @@ def test_later_records_are_as_etcd_would_have_written_them(
         assert list(boltdb.iter_records(path, b"key")) == sorted(history.buckets()[b"key"].items())
         assert status.hash_kv.hash == history.hash_kv(history.revision, -1)
     living, named = (
-        {signed(message_of(r.stored).integers.get(6, 0)) for r in each} for each in (last_of(history), history.records)
+        {to_int64(parse_protobuf(r.stored).integers.get(6, 0)) for r in each}
+        for each in (last_of(history), history.records)
     )
     assert living - {0} <= leases <= named
 
@@ -145,12 +146,12 @@ def test_what_is_left_out_changes_no_key(seed: int, writes: int, shares: tuple[f
     history.compact(compacted)
     base, later = split(history, split_at)
     with about_to_extend(BoltFile(base.buckets(), shape), later) as (path, records):
-        with opened(path) as source:
+        with open_source(path) as source:
             old = OldRecords(source, records.hasher)
-            dropped = left_out(old, records.rows, up_to=up_to, finished=compacted)
-            meta = old.bucket(b"meta") | {b"scheduledCompactRev": place_of(up_to)}
+            dropped = plan_compaction(old, records.rows, up_to=up_to, finished=compacted)
+            meta = old.bucket(b"meta") | {b"scheduledCompactRev": revision_key(up_to)}
 
-            extend_database(path, records, buckets={b"meta": meta}, left_out=dropped)
+            extend_database(path, records, buckets={b"meta": meta}, compaction=dropped)
 
         stored = list(boltdb.iter_records(path, b"key"))
         hashed = boltdb.hash_kv(path) if last_of(whole) else None

@@ -7,10 +7,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_dr.boltdb.arrays import Image
-from etcd_dr.boltdb.crc import crc32c, joined
+from etcd_dr.boltdb.crc import combine_crc32c, crc32c
 from etcd_dr.boltdb.hashes import DropMarks, Partitioning
 from etcd_dr.boltdb.keys import RevisionKeys
-from etcd_dr.boltdb.keyvalue import HEAD_BYTES, KeyHasher, fits_layout, judged, located
+from etcd_dr.boltdb.keyvalue import HEAD_BYTES, KeyHasher, fits_layout, locate_keys, validate_record
 from fakes.etcd_history import key_value, revision_key
 
 numbers = st.one_of(
@@ -52,9 +52,9 @@ class Table:
             ends.append(len(raw))
         self.image = Image(memoryview(raw), data_size=len(raw))
         self.start, self.key_size, self.end = (np.array(column, dtype=np.int64) for column in (starts, key_sizes, ends))
-        heads = self.image.pieces(self.start, HEAD_BYTES)
-        self.revisions = RevisionKeys.of_heads(heads, self.key_size)
-        self.keys = located(heads, self.start, self.start + self.key_size, self.end)
+        heads = self.image.gather(self.start, HEAD_BYTES)
+        self.revisions = RevisionKeys.from_heads(heads, self.key_size)
+        self.keys = locate_keys(heads, self.start, self.start + self.key_size, self.end)
 
     def fits(self) -> list[bool]:
         main, is_tombstone = self.revisions.main, self.revisions.is_tombstone
@@ -73,7 +73,7 @@ def put(key: bytes, main: int = 5, value: bytes = b"") -> Stored:
 @settings(max_examples=3 * settings.default.max_examples)
 def test_quick_look_never_passes_what_the_careful_one_complains_about(records: list[Stored]) -> None:
     for fit, (main, is_tombstone, stored) in zip(Table(records).fits(), records, strict=True):
-        assert not fit or judged(memoryview(stored), main=main, is_tombstone=is_tombstone) is None, stored
+        assert not fit or validate_record(memoryview(stored), main=main, is_tombstone=is_tombstone) is None, stored
 
 
 @given(st.lists(st.tuples(keys, numbers, st.binary(max_size=50)), min_size=1, max_size=12))
@@ -122,12 +122,16 @@ def test_only_the_last_put_of_a_key_lives_in_whichever_partition(writes: list[tu
 
 
 def test_partitions_grow_with_the_records() -> None:
-    assert [Partitioning.of(records, at_once=1 << 20).count for records in (50_000, 200_000, 100 << 20)] == [1, 2, 128]
+    assert [
+        Partitioning.for_records(records, max_records=1 << 20).count for records in (50_000, 200_000, 100 << 20)
+    ] == [1, 2, 128]
 
 
 @given(st.binary(max_size=300), st.binary(max_size=300), st.integers(0, 1 << 24))
 def test_joined_checksums_are_those_of_the_whole(first: bytes, second: bytes, length: int) -> None:
     """Lengths add up, beyond any that could be tried with bytes. 0xE3069283 is the check value of CRC-32C."""
-    assert joined(crc32c(first), crc32c(second), len(second)) == crc32c(first + second)
-    assert joined(joined(crc32c(first), 0, length), 0, 1 << 33) == joined(crc32c(first), 0, length + (1 << 33))
+    assert combine_crc32c(crc32c(first), crc32c(second), len(second)) == crc32c(first + second)
+    assert combine_crc32c(combine_crc32c(crc32c(first), 0, length), 0, 1 << 33) == combine_crc32c(
+        crc32c(first), 0, length + (1 << 33)
+    )
     assert crc32c(b"123456789") == crc32c(b"789", crc32c(b"123456")) == 0xE3069283

@@ -7,7 +7,7 @@ import contextlib
 import pytest
 
 from etcd_dr.boltdb import newest_records
-from etcd_dr.boltdb.peek import NothingWritten, peek
+from etcd_dr.boltdb.peek import EmptyDatabase, peek
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.database import DatabasePeek
@@ -89,8 +89,8 @@ REFUSED = {
         PeekFailed,
         "not an etcd database",
     ),
-    "a first start of 3.4 that found nobody to join": (BoltFile({}).sealed(), NothingWritten, None),
-    "the same of 3.5": (BoltFile({b"meta": {}}).sealed(), NothingWritten, None),
+    "a first start of 3.4 that found nobody to join": (BoltFile({}).sealed(), EmptyDatabase, None),
+    "the same of 3.5": (BoltFile({b"meta": {}}).sealed(), EmptyDatabase, None),
 }
 
 

@@ -61,13 +61,13 @@ def values(live: Iterator[tuple[bytes, bytes]]) -> dict[bytes, bytes | None]:
 
 
 OPERATIONS = st.lists(
-    st.dictionaries(st.sampled_from(KEYS), st.none() | st.sampled_from([b"", b"1", b"2" * 900]), min_size=1),
+    st.dictionaries(st.sampled_from(KEYS), st.empty() | st.sampled_from([b"", b"1", b"2" * 900]), min_size=1),
     max_size=25,
 )
 
 
 @settings(max_examples=settings.default.max_examples // 2)
-@given(OPERATIONS, st.floats(0, 1), st.none() | st.integers(0, 6), st.booleans())
+@given(OPERATIONS, st.floats(0, 1), st.empty() | st.integers(0, 6), st.booleans())
 def test_file_says_what_was_written(
     operations: list[dict[bytes, bytes | None]], compacted_at: float, removes: int | None, keeps_deletions: bool
 ) -> None:
@@ -88,7 +88,7 @@ def test_file_says_what_was_written(
             said(each) for each in reversed(written.since(compacted))
         ]
         for revision in range(max(1, compacted), last + 1):
-            state = versions.at(dict.fromkeys(KEYS, revision))
+            state = versions.versions_at(dict.fromkeys(KEYS, revision))
             assert {key: each.value for key, each in state.items()} == written.state(revision)
 
 
@@ -104,7 +104,7 @@ def test_records_are_found_at_their_places(keys: int, inline: bool) -> None:
     gone = [revision_key(0, 0), revision_key(1 << 40, 0)]
 
     with written.read(Shape(leaf_records=2, branch_children=2, inline=inline)) as versions:
-        some, every = versions.some_records(32), versions.records_at([*stored, *gone])
+        some, every = versions.sample_records(32), versions.records_at([*stored, *gone])
 
     assert every == stored
     assert len(some) <= 32
@@ -120,7 +120,7 @@ def test_each_key_is_read_at_a_revision_of_its_own() -> None:
     written.transact((b"/a", None), (b"/c", b"1"))
 
     with written.read() as versions:
-        found = versions.at({b"/a": both, b"/b": both - 1, b"/c": both, b"/nowhere": both})
+        found = versions.versions_at({b"/a": both, b"/b": both - 1, b"/c": both, b"/nowhere": both})
 
     assert found == {
         b"/a": KeyVersion(b"/a", both, b"2", both - 1, 2),
@@ -141,7 +141,7 @@ def test_second_compaction_that_is_not_over_counts() -> None:
     with written.read() as versions:
         assert (values(versions.live()), list(versions.changes())) == ({b"/b": b"1"}, [])
         with pytest.raises(RevisionUnavailable) as caught:
-            versions.at({b"/a": last - 1})
+            versions.versions_at({b"/a": last - 1})
 
     assert caught.value.context["reason"] == "compacted"
 
@@ -159,13 +159,13 @@ def test_raised_revision_leaves_a_record_of_nothing() -> None:
         assert (versions.revision, versions.compact_revision) == (raised, raised)
         assert values(versions.live()) == {b"/a": b"1"}
         assert list(versions.changes()) == []
-        assert versions.at({b"/a": raised})[b"/a"].revision == first
+        assert versions.versions_at({b"/a": raised})[b"/a"].revision == first
 
 
 def test_empty_database_has_no_versions() -> None:
     with Written().read() as versions:
         assert (versions.revision, versions.compact_revision) == (1, 0)
-        assert (list(versions.live()), list(versions.changes()), versions.at({b"/a": 1})) == ([], [], {})
+        assert (list(versions.live()), list(versions.changes()), versions.versions_at({b"/a": 1})) == ([], [], {})
 
 
 def test_damage_on_the_way_is_told() -> None:

@@ -25,9 +25,9 @@ from etcd_dr import boltdb
 from etcd_dr.boltdb import examine, hash_kv, hashes, keyspace, tree, window
 from etcd_dr.boltdb.examination import WantedResults, examination
 from etcd_dr.boltdb.findings import Findings
-from etcd_dr.boltdb.queries import later_records
-from etcd_dr.boltdb.source import opened
-from etcd_dr.boltdb.worker_pool import TaskQueue, WorkerPool, WorkerProcess, environment, may_fork, worker_pool
+from etcd_dr.boltdb.queries import iter_record_hashes
+from etcd_dr.boltdb.source import open_source
+from etcd_dr.boltdb.worker_pool import TaskQueue, WorkerPool, WorkerProcess, may_fork, worker_environment, worker_pool
 from etcd_dr.domain.database import DatabaseStatus, Examination
 from etcd_dr.errors import FileUnreadable
 from fakes.bolt_file import BoltFile, Shape
@@ -51,10 +51,10 @@ def alone(database: Path) -> Examination:
 
 @contextmanager
 def pool_of(path: Path, workers: int) -> Iterator[tuple[Callable[[], DatabaseStatus | None], WorkerPool]]:
-    with worker_pool() as pool, opened(path) as source:
+    with worker_pool() as pool, open_source(path) as source:
         pool.prepare(source, processes=workers, has_threads=True)  # spawned, and so there at once
         wanted = WantedResults(live_keys=True, hash_kv=True)
-        yield lambda: examination(source, pool, wanted=wanted, findings=Findings()), pool
+        yield lambda: examination(source, pool, options=wanted, findings=Findings()), pool
 
 
 def test_workers_give_the_same_also_to_a_caller_with_threads_who_watches(database: Path, alone: Examination) -> None:
@@ -151,7 +151,7 @@ def test_queue_hands_out_each_number_once() -> None:
 PROGRAM = """
 import json, sys
 from pathlib import Path
-from etcd_dr.boltdb.source import opened
+from etcd_dr.boltdb.source import open_source
 from etcd_dr.boltdb.worker_pool import worker_pool
 
 assert "numpy" not in sys.modules  # loaded now, it would start threads
@@ -160,7 +160,7 @@ path, workers, how = Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3]
 if how == "grpc":
     sys.modules["grpc"] = None
 with worker_pool() as pool:
-    with opened(path) as source:
+    with open_source(path) as source:
         pool.prepare(source, processes=workers, has_threads=how == "threads")
         from etcd_dr.boltdb.examination import WantedResults, examination
         from etcd_dr.boltdb.findings import Findings
@@ -182,7 +182,7 @@ print(json.dumps({
 def test_workers_are_forked_where_that_is_whole_and_else_spawned(
     database: Path, alone: Examination, how: str, kind: str
 ) -> None:
-    without_limit = {name: value for name, value in environment().items() if name != "OPENBLAS_NUM_THREADS"}
+    without_limit = {name: value for name, value in worker_environment().items() if name != "OPENBLAS_NUM_THREADS"}
 
     said = subprocess.check_output([sys.executable, "-c", PROGRAM, database, "3", how], env=without_limit)
 
@@ -211,13 +211,13 @@ def test_fork_serves_until_its_requests_end_and_says_by_its_status_who_else_ende
         (failing, b"", 0),
     ]
     for serve, answer, status in ends:
-        worker = WorkerProcess.forked(serve)
+        worker = WorkerProcess.fork(serve)
         if answer:
             worker.requests.write(b"one\n")
             worker.requests.flush()
         elif serve is echo:
             worker.kill()
-        assert worker.answers.readline() == answer
+        assert worker.responses.readline() == answer
         worker.close()
         worker.kill()  # nothing happens, whoever has the number now
         assert (worker.returncode, psutil.pid_exists(worker.pid)) == (status, False)
@@ -231,7 +231,7 @@ def answers(path: Path) -> list[object]:
         living = [(key, bytes(record)) for key, record in versions.live()]
     assert [(key, bytes(record)) for key, record in boltdb.living_records(path)] == living
     assert list(boltdb.records_with(path, [b"/key/1"])) == [each for each in living[::-1] if b"/key/1" in each[0]]
-    later = [digest for *_, digests in later_records(path, after=3000, up_to=4000) for digest in digests.tolist()]
+    later = [digest for *_, digests in iter_record_hashes(path, after=3000, up_to=4000) for digest in digests.tolist()]
     counted = examine(path).status, hash_kv(path, revision=4000, compact_revision=3000)
     return [found, counted, living, later, list(boltdb.placed_records(path, b"meta"))]
 
@@ -272,7 +272,7 @@ def test_small_limits_change_no_answer(
 def test_little_stays_mapped_of_a_file_that_was_read(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (path := tmp_path / "file.db").write_bytes(bytes(32 << 20))
     monkeypatch.setattr(window, "MAX_REGIONS", 2)
-    with opened(path) as source:
+    with open_source(path) as source:
         moved = window.Window(source)
         for offset in range(0, source.size, 1 << 16):
             assert (moved.move_to(np.array([offset]), np.array([1])), source.view[offset]) == (None, 0)
@@ -295,7 +295,7 @@ def scattered_window(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterato
     path.write_bytes(bytes(32 << 20))
     monkeypatch.setattr(window, "_count_major_faults", lambda: 0)
     monkeypatch.setattr(window, "_MADV_POPULATE_READ", mmap.MADV_NORMAL)  # Every kernel supports this advice.
-    with opened(path) as source:
+    with open_source(path) as source:
         file_window = window.Window(source)
         assert file_window.move_to(SCATTERED_OFFSETS, SCATTERED_SIZES) is not None
         yield file_window

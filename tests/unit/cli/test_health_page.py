@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.cli.health import change_line, clipped, finding_block, report_page
-from etcd_dr.cli.output import Screen, rendered
+from etcd_dr.cli.health import clip_to_screen, finding_block, format_status_line, report_page
+from etcd_dr.cli.output import Screen, render_to_string
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.health.findings.evaluation import codes_of
-from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole, for_people
+from etcd_dr.domain.health.findings.evaluation import finding_codes
+from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole, merge_similar_findings
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 from etcd_dr.hints import ShellCommand, hint
 from fakes.health_round import judged
@@ -27,9 +27,9 @@ REPORT = HealthReport(
     quorum=Quorum(QuorumVerdict.CANNOT_TELL, "no member answers", would_tell="Look at the nodes."),
     members=(
         MemberHealth(
-            "m1", MemberRole.LEADER, answers=True, endpoint="https://10.0.0.1:2379", revision=7, has_leader=True
+            "m1", MemberRole.LEADER, is_reachable=True, endpoint="https://10.0.0.1:2379", revision=7, has_leader=True
         ),
-        MemberHealth(ESCAPES, MemberRole.VOTER, answers=False, failure="connection refused"),
+        MemberHealth(ESCAPES, MemberRole.VOTER, is_reachable=False, failure="connection refused"),
     ),
     findings=(
         Finding("member.unreachable", Severity.CRITICAL, "silent", "Look at it.", member=ESCAPES, evidence=EVIDENCE),
@@ -38,7 +38,7 @@ REPORT = HealthReport(
 
 
 def page(columns: int = 80) -> list[str]:
-    return rendered(Screen(Stream(), columns=columns), report_page(REPORT)).splitlines()
+    return render_to_string(Screen(Stream(), columns=columns), report_page(REPORT)).splitlines()
 
 
 def test_verdict_comes_first_then_members_then_what_to_do() -> None:
@@ -53,7 +53,7 @@ def test_verdict_comes_first_then_members_then_what_to_do() -> None:
 
 
 def test_hint_for_an_unknown_quorum_is_printed_once() -> None:
-    text = rendered(Screen(Stream(), columns=80), report_page(judged("silence all")))
+    text = render_to_string(Screen(Stream(), columns=80), report_page(judged("silence all")))
 
     assert text.count("etcdctl endpoint status --cluster -w table") == 1
 
@@ -61,7 +61,7 @@ def test_hint_for_an_unknown_quorum_is_printed_once() -> None:
 def test_data_loss_is_the_headline_and_the_first_finding() -> None:
     report = judged("status all revision=1; alarm NOSPACE m1; snapshot 0.04 revision=900")
 
-    text = rendered(Screen(Stream(), columns=80), report_page(report))
+    text = render_to_string(Screen(Stream(), columns=80), report_page(report))
 
     assert text.startswith("CRITICAL prod: data loss: ")
     assert text.index("code: data.older_than_snapshot") < text.index("code: alarm.nospace")
@@ -74,7 +74,7 @@ def test_finding_aligns_its_hint_after_the_label_and_does_not_wrap_commands() ->
         "member.unreachable", Severity.WARNING, "etcd is down", next_step, "m2", {"http": "no", "port": 2}
     )
 
-    assert rendered(Screen(Stream(), columns=46), finding_block(finding)).splitlines() == [
+    assert render_to_string(Screen(Stream(), columns=46), finding_block(finding)).splitlines() == [
         "WARNING  m2: etcd is down",
         "  code: member.unreachable (http=no; port=2)",
         "  next: Check whether etcd is running and why",
@@ -91,7 +91,7 @@ def test_what_is_the_same_of_several_members_is_said_once() -> None:
     hosts = {"m1": "10.0.0.1", "m2": "10.0.0.2"}
     alike = [silent(name, host, f"Check the log on {host}.") for name, host in hosts.items()]
 
-    [told] = for_people(alike)
+    [told] = merge_similar_findings(alike)
 
     assert (told.member, told.next_step) == (
         "m1, m2",
@@ -108,7 +108,7 @@ def test_connection_error_that_differs_only_in_the_host_is_reported_once():
 
     expired = finding("m3", "10.0.0.3", "expired")
 
-    shared, other = for_people(
+    shared, other = merge_similar_findings(
         [finding("m1", "10.0.0.1", "unknown CA"), finding("m2", "10.0.0.2", "unknown CA"), expired]
     )
 
@@ -133,32 +133,32 @@ def test_commands_for_one_host_are_not_merged_unless_the_connection_failed():
         for host in ("10.0.0.1", "10.0.0.2")
     )
 
-    assert for_people(findings) == findings
+    assert merge_similar_findings(findings) == findings
 
 
 def test_page_fits_80_columns_and_is_free_of_foreign_escapes() -> None:
     """A member may call itself anything."""
     assert max(map(len, page())) <= 80
     assert "\x1b" not in "\n".join(page())
-    assert "\x1b" not in change_line(REPORT)
+    assert "\x1b" not in format_status_line(REPORT)
 
 
 def test_change_is_one_line_with_its_time() -> None:
     """For a log of what happened during the night."""
-    assert change_line(REPORT).startswith("2026-08-20 03:00:00 CRITICAL prod: ")
-    assert "\n" not in change_line(REPORT)
+    assert format_status_line(REPORT).startswith("2026-08-20 03:00:00 CRITICAL prod: ")
+    assert "\n" not in format_status_line(REPORT)
 
 
 def test_report_that_is_taller_than_the_screen_keeps_its_top() -> None:
     """The verdict must not scroll away."""
     lines = [f"line {number}" for number in range(50)]
 
-    shown = clipped(lines, rows=24)
+    shown = clip_to_screen(lines, rows=24)
 
     assert len(shown) == 23
     assert shown[0] == "line 0"
     assert shown[-1].startswith("... 28 more lines")
-    assert clipped(lines, rows=60) == lines
+    assert clip_to_screen(lines, rows=60) == lines
 
 
 @pytest.mark.parametrize("code", ["quorum.lost", "log.wal_damaged", "etcd.ghost", "backup.none"])
@@ -166,7 +166,7 @@ def test_code_is_explained_whatever_it_is_found_in(code: str, tmp_path: Path) ->
     """Clusters, nodes over ssh, Talos nodes, and what they share."""
     done = CommandLine(tmp_path)("doctor", "--explain", code, "-o", "json")
 
-    known = codes_of()[code]
+    known = finding_codes()[code]
     assert done.status == 0
     assert done.document == {"code": code, "symptom": known.symptom, "checked": known.checked, "remedy": known.remedy}
 

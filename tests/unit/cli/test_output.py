@@ -14,32 +14,32 @@ from unittest.mock import Mock
 import pytest
 
 from etcd_dr import errors
-from etcd_dr.cli.error_reporting import FailureReport, bug, status_of_code
+from etcd_dr.cli.error_reporting import ErrorReporter, exit_status_for_code, wrap_unexpected_error
 from etcd_dr.cli.output import (
     READER_GONE_STATUS,
-    STYLE_OF,
-    Output,
-    Part,
+    STATUS_STYLES,
+    OutputFormat,
+    PageElement,
     ReaderGone,
     Screen,
+    document_chunks,
     document_text,
     draw,
-    facts,
     hint_block,
-    long_document_text,
+    key_value_table,
     long_table,
-    rendered,
+    render_to_string,
     table,
 )
-from etcd_dr.cli.progress import NoProgress, ProgressBar, ProgressLines, progress_on
+from etcd_dr.cli.progress import NoProgress, ProgressBar, ProgressLines, create_progress
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.readiness.kit import KitResult
 from etcd_dr.domain.readiness.objectives import ObjectiveStatus
-from etcd_dr.domain.readiness.report import Answer
-from etcd_dr.domain.readiness.verdict import Recoverable, Weight
+from etcd_dr.domain.readiness.report import ReportVerdict
+from etcd_dr.domain.readiness.verdict import ReadinessSeverity, ReadinessVerdict
 from etcd_dr.domain.recovery.assessment import MemberVerdict
 from etcd_dr.domain.recovery.journal import RecoveryState
-from etcd_dr.domain.snapshots.proof import ProofResult
+from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.errors import (
     STATUSES,
     ConfigError,
@@ -73,7 +73,7 @@ def test_text_that_the_encoding_lacks_is_escaped() -> None:
 
 def test_pipe_gets_every_row_in_one_line() -> None:
     """So that grep and awk see what belongs together."""
-    assert rendered(Screen(Stream()), table(("ID", "DETAIL"), [("a", LONG)])) == f"ID  DETAIL\na   {LONG}\n"
+    assert render_to_string(Screen(Stream()), table(("ID", "DETAIL"), [("a", LONG)])) == f"ID  DETAIL\na   {LONG}\n"
 
 
 def test_long_table_is_as_wide_as_its_last_row_needs() -> None:
@@ -85,15 +85,15 @@ def test_long_table_is_as_wide_as_its_last_row_needs() -> None:
     assert stream.getvalue() == "ID      NAME\n" + "a       \\x1b\n" * 1500 + "longer  b\n"
 
 
-@pytest.mark.parametrize("output", [Output.JSON, Output.YAML])
+@pytest.mark.parametrize("output", [OutputFormat.JSON, OutputFormat.YAML])
 @pytest.mark.parametrize("key", ["first", "last"])
 @pytest.mark.parametrize("count", [0, 1, 4, 5])
-def test_long_list_is_the_same_text_in_pieces(output: Output, key: str, count: int) -> None:
+def test_long_list_is_the_same_text_in_pieces(output: OutputFormat, key: str, count: int) -> None:
     """Also where a part ends with a block of YAML that keeps its empty lines."""
     document = {"source": "and-more-items", "first": [], "last": []}
     items = [{"number": number, "text": "ö\n\n"} for number in range(count)]
 
-    pieces = long_document_text(output, document, key, iter(items), at_once=2)
+    pieces = document_chunks(output, document, key, iter(items), batch_size=2)
 
     assert "".join(pieces) == document_text(output, {**document, key: items})
 
@@ -108,8 +108,8 @@ def test_output_that_cannot_be_kept_is_an_error() -> None:
         Screen(closed).line("x")
 
 
-def on_terminal(columns: int, drawing: Part) -> list[str]:
-    return rendered(Screen(Stream(is_terminal=True), columns=columns), drawing).splitlines()
+def on_terminal(columns: int, drawing: PageElement) -> list[str]:
+    return render_to_string(Screen(Stream(is_terminal=True), columns=columns), drawing).splitlines()
 
 
 @pytest.mark.parametrize("columns", [20, 40, 60, 72, 80, 100, 132])
@@ -118,7 +118,7 @@ def test_terminal_never_breaks_a_word(columns: int) -> None:
     row = ("20260820T030000Z-9f2c41d07b6a", 4711, f"sha256:{'0f' * 32}", "a sentence of several words")
 
     cells = on_terminal(columns, table(("ID", "REVISION", "DIGEST", "DETAIL"), [row, row], right=("REVISION",)))
-    pairs = on_terminal(columns, facts([("id", row[0]), ("stored digest", row[2]), ("detail", row[3])]))
+    pairs = on_terminal(columns, key_value_table([("id", row[0]), ("stored digest", row[2]), ("detail", row[3])]))
 
     for lines in (cells, pairs):
         assert {row[0], row[2]} <= set(" ".join(lines).split())
@@ -127,7 +127,7 @@ def test_terminal_never_breaks_a_word(columns: int) -> None:
 
 def test_screen_that_is_redrawn_has_no_line_that_is_too_long() -> None:
     """A line that the terminal folds by itself would shift everything below it."""
-    text = rendered(Screen(Stream(is_terminal=True), columns=80), table(("ID",), [(LONG,)]), is_redrawn=True)
+    text = render_to_string(Screen(Stream(is_terminal=True), columns=80), table(("ID",), [(LONG,)]), is_redrawn=True)
 
     assert all(len(line) <= 80 for line in text.splitlines())
 
@@ -136,7 +136,7 @@ def test_hostile_cells_are_escaped() -> None:
     """Cells hold names from buckets, members and files; markup in them is text."""
     stream = Stream()
 
-    draw(Screen(stream), facts([("name", "\x1b[2Jwell"), ("markup", "[bold red]x[/]")]))
+    draw(Screen(stream), key_value_table([("name", "\x1b[2Jwell"), ("markup", "[bold red]x[/]")]))
 
     assert "\x1b" not in stream.getvalue()
     assert "\\x1b[2Jwell" in stream.getvalue()
@@ -145,11 +145,21 @@ def test_hostile_cells_are_escaped() -> None:
 
 @pytest.mark.parametrize(
     "words",
-    [Severity, ObjectiveStatus, Recoverable, Weight, Answer, KitResult, MemberVerdict, RecoveryState, ProofResult],
+    [
+        Severity,
+        ObjectiveStatus,
+        ReadinessVerdict,
+        ReadinessSeverity,
+        ReportVerdict,
+        KitResult,
+        MemberVerdict,
+        RecoveryState,
+        VerificationResult,
+    ],
 )
 def test_every_judgement_has_its_colour(words: Iterable[str]) -> None:
     """A word without one would end the command that says it."""
-    assert set(words) <= STYLE_OF.keys()
+    assert set(words) <= STATUS_STYLES.keys()
 
 
 ID, DETAIL = "20260820T030000Z-9f2c41d07b6a", "126081 bytes read back with the digest"
@@ -159,7 +169,7 @@ RECORDS = table(("ID", "AGE", ""), [(ID, "4h", ""), (ID, "3h", "pinned")])
 DRAWINGS = {
     "records instead of columns": (RECORDS, f"ID   {ID}\nAGE  4h\n\nID   {ID}\nAGE  3h\n     pinned"),
     "cells are folded": (table(("PROOF", "DETAIL"), [("stored", DETAIL)]), f"PROOF   DETAIL\nstored  {FOLDED}"),
-    "values are folded": (facts([("detail", DETAIL), ("id", "x")]), f"detail  {FOLDED}\nid      x"),
+    "values are folded": (key_value_table([("detail", DETAIL), ("id", "x")]), f"detail  {FOLDED}\nid      x"),
     "lines are folded": ([f"{DETAIL} again"], f"{DETAIL}\nagain"),
     "commands are not, so that they can be pasted": (
         hint_block(hint("Run:", ShellCommand(COMMAND))),
@@ -170,7 +180,7 @@ DRAWINGS = {
 
 
 @rows("drawing, text", DRAWINGS)
-def test_narrow_terminal(drawing: Part, text: str) -> None:
+def test_narrow_terminal(drawing: PageElement, text: str) -> None:
     assert on_terminal(40, drawing) == text.split("\n")
 
 
@@ -190,12 +200,12 @@ def test_colour_and_progress_fit_the_screen(
         monkeypatch.setenv(name, value)
     screen = Screen(Stream(is_terminal=is_terminal), columns=80)
 
-    text = rendered(screen, table(("A",), [(("ok", "good"),)]))
+    text = render_to_string(screen, table(("A",), [(("ok", "good"),)]))
 
     assert ("ok" in text, "\x1b[32m" in text, screen.can_redraw) == (True, has_colour, progress is ProgressBar)
     assert screen.can_redraw or "\x1b" not in text
-    assert isinstance(progress_on(screen, monotonic=FakeClock().monotonic, is_quiet=False), progress)
-    assert isinstance(progress_on(screen, monotonic=FakeClock().monotonic, is_quiet=True), NoProgress)
+    assert isinstance(create_progress(screen, monotonic=FakeClock().monotonic, is_quiet=False), progress)
+    assert isinstance(create_progress(screen, monotonic=FakeClock().monotonic, is_quiet=True), NoProgress)
 
 
 def test_each_phase_is_one_line_where_nothing_can_be_redrawn() -> None:
@@ -240,7 +250,7 @@ ERROR = StoreDenied(
 
 def told(error: EtcdDrError, **how: Any) -> tuple[int, str]:
     stream, how = io.StringIO(), {"as_json": False, "debug": False, "status": None, **how}
-    return FailureReport(stream, **how).tell(error), stream.getvalue()
+    return ErrorReporter(stream, **how).report(error), stream.getvalue()
 
 
 def test_error_says_what_happened_and_what_to_do_next() -> None:
@@ -260,8 +270,8 @@ def test_evidence_and_traceback_come_with_debug_only() -> None:
     """A person at night needs the sentence; whoever looks into it needs the rest."""
     assert "ListObjectsV2" not in told(ERROR)[1]
     assert "  action: ListObjectsV2" in told(ERROR, debug=True)[1].splitlines()
-    assert "Traceback" not in told(bug(KeyError("x")))[1]
-    assert "KeyError" in told(bug(KeyError("x")), debug=True)[1]
+    assert "Traceback" not in told(wrap_unexpected_error(KeyError("x")))[1]
+    assert "KeyError" in told(wrap_unexpected_error(KeyError("x")), debug=True)[1]
 
 
 def test_json_error_is_one_line_with_the_promised_keys() -> None:
@@ -274,7 +284,7 @@ def test_json_error_is_one_line_with_the_promised_keys() -> None:
 
 
 def test_what_nobody_expected_is_called_a_bug() -> None:
-    status, text = told(bug(ValueError("first line\nsecond line")))
+    status, text = told(wrap_unexpected_error(ValueError("first line\nsecond line")))
 
     assert status == 70
     assert text.startswith("error: unexpected error (this is probably a bug in etcd-dr)")
@@ -284,8 +294,8 @@ def test_what_nobody_expected_is_called_a_bug() -> None:
 
 def test_code_leads_to_the_status_of_its_class() -> None:
     """A level that was not reached ends as the error would that kept it."""
-    assert all(status_of_code(kind.code) == kind.exit_status for kind in (IdentityMissing, MemberTimeout))
-    assert status_of_code("etcd.none") == status_of_code("http.404") == 69
+    assert all(exit_status_for_code(kind.code) == kind.exit_status for kind in (IdentityMissing, MemberTimeout))
+    assert exit_status_for_code("etcd.none") == exit_status_for_code("http.404") == 69
 
 
 def tree(kind: type[EtcdDrError] = EtcdDrError) -> Iterator[type[EtcdDrError]]:

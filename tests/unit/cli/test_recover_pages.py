@@ -16,26 +16,32 @@ from etcd_dr.cli.recovery.pages import (
     assessment_page,
     candidate_block,
     candidate_page,
-    loss_words,
-    merged,
-    with_options,
+    complete_hints,
+    describe_loss,
+    merge_similar,
 )
-from etcd_dr.cli.recovery.prompts import Questions
-from etcd_dr.cli.recovery.result_pages import RunPage, outcome_page, past_page, present_lines, status_page
-from etcd_dr.cli.recovery.run import said_again
-from etcd_dr.commands import PlanChoice
+from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.cli.recovery.result_pages import (
+    RecoveryProgressPrinter,
+    current_status_lines,
+    outcome_page,
+    past_recovery_page,
+    status_page,
+)
+from etcd_dr.cli.recovery.run import format_plan_flags
+from etcd_dr.commands import RecoveryPlanOptions
 from etcd_dr.documents.recovery import AssessmentDocument, RecoveryStatusDocument
-from etcd_dr.domain.recovery.assessment import Present, QuorumStatus, Setback
-from etcd_dr.domain.recovery.candidate import Candidate, Way
+from etcd_dr.domain.recovery.assessment import CurrentClusterState, QuorumStatus, RevisionRegression
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
 from etcd_dr.domain.recovery.status import RecoveryStatus
-from etcd_dr.domain.recovery.steps import ByHand
+from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.errors import PlanStale
-from etcd_dr.paste import Paste
+from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.wiring.session import parse_plan_choice
 from etcd_dr.workflows.journal.status import read_recovery
-from etcd_dr.workflows.recovery.run import RecoveryOutcome, past_recovery
+from etcd_dr.workflows.recovery.run import RecoveryOutcome, read_recovery_outcome
 from rows import bend
 from scenarios.assessment_world import AssessmentWorld
 from scenarios.documented_json import examples
@@ -61,7 +67,7 @@ def shown(page: Any) -> str:
 def test_step_that_is_carried_out_again_is_counted_once(world: RecoveryWorld) -> None:
     """On another machine what was fetched and built is made again; no step is the 13th of 11."""
     done, whole = [entry for entry in world.journal if entry.kind is EntryKind.DONE], len(world.plan.steps)
-    page = RunPage(Screen(out := io.StringIO()), world.plan, done=[entry.step for entry in done[:4]])
+    page = RecoveryProgressPrinter(Screen(out := io.StringIO()), world.plan, done=[entry.step for entry in done[:4]])
 
     for entry in done[2:]:
         page.show(entry)
@@ -87,10 +93,14 @@ def test_outcome_names_old_data_line_by_line_and_who_is_missing_first(
 
 def test_recovery_that_is_over_is_told_as_history_beside_what_is_there_now(world: RecoveryWorld) -> None:
     """After a second disaster nobody may read that the cluster is recovered."""
-    past = past_recovery(world.plan.recovery_id, world.recovery_ports().journal)
+    past = read_recovery_outcome(world.plan.recovery_id, world.recovery_ports().journal)
     assert past.report.ended_at is not None
 
-    said = shown(past_page(past, Present.of(world.assessment()), now=past.report.ended_at + timedelta(days=3)))
+    said = shown(
+        past_recovery_page(
+            past, CurrentClusterState.of(world.assessment()), now=past.report.ended_at + timedelta(days=3)
+        )
+    )
 
     assert all(words in said for words in ("3d ago", "quorum is permanently lost", "  etcd-dr recover run\n"))
     assert "recovered and verified" not in said
@@ -99,13 +109,15 @@ def test_recovery_that_is_over_is_told_as_history_beside_what_is_there_now(world
 def test_cluster_that_began_anew_without_its_data_is_not_well(world: RecoveryWorld) -> None:
     held = replace(world.assessment(), quorum=QuorumStatus.HELD)
 
-    assert Present.of(held).is_well
-    assert Present.of(replace(held, setback=Setback("the store has more", "what was written", 5))).is_down
+    assert CurrentClusterState.of(held).is_healthy
+    assert CurrentClusterState.of(
+        replace(held, regression=RevisionRegression("the store has more", "what was written", 5))
+    ).is_down
 
 
 def test_refused_plan_is_not_told_as_taken_back(tmp_path: Path) -> None:
     world, out = RecoveryWorld(tmp_path), io.StringIO()
-    page = RunPage(Screen(out), world.plan)
+    page = RecoveryProgressPrinter(Screen(out), world.plan)
     world.keep_data_of("cp1")
 
     with pytest.raises(PlanStale):
@@ -126,10 +138,10 @@ def test_recovery_that_is_under_way_is_told_before_anybody_plans_another(world: 
 def test_talos_derived_identity_is_not_called_etcds_own(world: RecoveryWorld) -> None:
     assessment = replace(world.assessment(), platform="talos", cluster_id=0xABC)
 
-    said = shown(assessment_page(assessment, None, in_full=True))
+    said = shown(assessment_page(assessment, None, verbose=True))
 
-    assert f"{assessment.identity_label} abc" in said
-    assert replace(assessment, platform="systemd").identity_label not in said
+    assert f"{assessment.cluster_id_label} abc" in said
+    assert replace(assessment, platform="systemd").cluster_id_label not in said
 
 
 def test_node_that_the_member_list_does_not_know_is_not_called_a_learner(world: RecoveryWorld) -> None:
@@ -154,9 +166,13 @@ def test_documents_have_the_documented_keys(world: RecoveryWorld) -> None:
 
 def test_ways_that_can_be_taken_come_first_with_their_commands() -> None:
     """At 3 a.m. "not possible" is believed: it stands only where no word helps, in one line."""
-    closed = Candidate(way=Way.RESTORE, summary="restore it", obstacle="there is no snapshot", loss=NO_LOSS)
+    closed = Candidate(way=RecoveryMethod.RESTORE, summary="restore it", obstacle="there is no snapshot", loss=NO_LOSS)
     needs_word = Candidate(
-        way=Way.START, summary="start them", loss=NO_LOSS, needs=("--intact cp2",), because=("cp2 cannot be seen",)
+        way=RecoveryMethod.START,
+        summary="start them",
+        loss=NO_LOSS,
+        needs=("--intact cp2",),
+        because=("cp2 cannot be seen",),
     )
 
     said = shown(candidate_page((needs_word, closed))).splitlines()
@@ -167,7 +183,7 @@ def test_ways_that_can_be_taken_come_first_with_their_commands() -> None:
 
 def test_json_keeps_the_values_that_programs_match(world: RecoveryWorld) -> None:
     needs = ("--method replace --member cp2", "--lost cp3")
-    candidate = Candidate(way=Way.REPLACE, target="cp2", summary="replace cp2", loss=NO_LOSS, needs=needs)
+    candidate = Candidate(way=RecoveryMethod.REPLACE, target="cp2", summary="replace cp2", loss=NO_LOSS, needs=needs)
 
     document: dict[str, Any] = AssessmentDocument.of(world.assessment(), [candidate]).to_dict()
     page = shown(candidate_block(candidate, number=1))
@@ -182,36 +198,41 @@ def test_loss_is_said_first_and_each_number_once() -> None:
     """`It loses: everything until 18:59 is there` was read as losing everything."""
     told = Loss(seconds=8.2, revisions=3, text="the last 9 s of writes before the failure")
 
-    assert loss_words(told) == f"{told.text} (total: 3 revisions)"
-    assert loss_words(NO_LOSS) == "none"
+    assert describe_loss(told) == f"{told.text} (total: 3 revisions)"
+    assert describe_loss(NO_LOSS) == "none"
 
 
 def test_what_is_the_same_on_several_nodes_is_said_once() -> None:
     told = ["cp1: say so: --lost cp1", "cp2: say so: --lost cp2", "cp3: something else"]
 
-    assert [*merged(told, named="MEMBER")] == ["cp1, cp2: say so: --lost MEMBER", "cp3: something else"]
-    assert [*merged(told[:1], named="MEMBER")] == told[:1]
+    assert [*merge_similar(told, placeholder="MEMBER")] == ["cp1, cp2: say so: --lost MEMBER", "cp3: something else"]
+    assert [*merge_similar(told[:1], placeholder="MEMBER")] == told[:1]
 
 
 def test_doing_nothing_has_no_measured_time() -> None:
     """`about 0.0s, from measured rates` is a number that nobody has measured."""
-    way = Candidate(way=Way.NOTHING, summary="leave it alone", loss=NO_LOSS, expected_seconds=0.0)
+    way = Candidate(way=RecoveryMethod.NOTHING, summary="leave it alone", loss=NO_LOSS, expected_seconds=0.0)
 
     assert "estimated time:" not in shown(candidate_block(way, number=1))
 
 
 def test_command_that_carries_a_plan_out_names_what_chose_it() -> None:
     """Else it would make another plan. A snapshot is named by its id: another may be the newest a minute later."""
-    said = parse_plan_choice(PlanChoice(at="2026-12-21T10:42:13Z", roll_back=True, lost=["cp 2"]))
-    member = parse_plan_choice(PlanChoice(way=Way.REBUILD, member="cp3"))
-    restores = Candidate(way=Way.RESTORE, target="2026-12-21T104000Z-00000000000a", summary="restore it", loss=NO_LOSS)
-    rebuilds = restores.model_copy(update={"way": Way.REBUILD, "target": "cp3"})
+    said = parse_plan_choice(RecoveryPlanOptions(at="2026-12-21T10:42:13Z", roll_back=True, lost=["cp 2"]))
+    member = parse_plan_choice(RecoveryPlanOptions(way=RecoveryMethod.REBUILD, member="cp3"))
+    restores = Candidate(
+        way=RecoveryMethod.RESTORE, target="2026-12-21T104000Z-00000000000a", summary="restore it", loss=NO_LOSS
+    )
+    rebuilds = restores.model_copy(update={"way": RecoveryMethod.REBUILD, "target": "cp3"})
 
-    assert said_again(said, restores) == " --at 2026-12-21T10:42:13Z --roll-back --lost 'cp 2'"
-    assert said_again(member, rebuilds) == " --method rebuild --member cp3"
-    assert said_again(parse_plan_choice(PlanChoice()), rebuilds) == ""
-    for choice in (PlanChoice(roll_back=True), PlanChoice(roll_back=True, snapshot="latest-verified")):
-        assert said_again(parse_plan_choice(choice), restores) == f" --snapshot {restores.target} --roll-back"
+    assert format_plan_flags(said, restores) == " --at 2026-12-21T10:42:13Z --roll-back --lost 'cp 2'"
+    assert format_plan_flags(member, rebuilds) == " --method rebuild --member cp3"
+    assert format_plan_flags(parse_plan_choice(RecoveryPlanOptions()), rebuilds) == ""
+    for choice in (
+        RecoveryPlanOptions(roll_back=True),
+        RecoveryPlanOptions(roll_back=True, snapshot="latest-verified"),
+    ):
+        assert format_plan_flags(parse_plan_choice(choice), restores) == f" --snapshot {restores.target} --roll-back"
 
 
 @pytest.mark.parametrize(
@@ -239,15 +260,15 @@ def test_assessment_starts_with_the_most_important_fact(setup: str, headline: st
 
 @pytest.mark.parametrize("setup", ["save revision=5000", "stop cp2; data cp2 revision=5000"])
 def test_current_status_starts_with_missing_data(setup: str) -> None:
-    present = Present.of(bend(AssessmentWorld(), setup).assess().assessment)
+    present = CurrentClusterState.of(bend(AssessmentWorld(), setup).assess().assessment)
 
-    assert "DATA LOSS" in shown(present_lines("prod", present)).splitlines()[0]
+    assert "DATA LOSS" in shown(current_status_lines("prod", present)).splitlines()[0]
 
 
 def test_commands_in_the_assessment_get_the_options_of_the_run() -> None:
     assessment = bend(AssessmentWorld(), "lose_node cp1 cp2").assess().assessment
 
-    page = shown(with_options(assessment_page(assessment), Paste({"config": "dr.yaml"}).completed))
+    page = shown(complete_hints(assessment_page(assessment), HintCompleter({"config": "dr.yaml"}).complete))
 
     assert "etcd-dr doctor --config dr.yaml\n" in page
 
@@ -255,22 +276,24 @@ def test_commands_in_the_assessment_get_the_options_of_the_run() -> None:
 def test_texts_without_a_name_are_not_merged() -> None:
     steps = ["Stop k3s:\n  systemctl stop k3s", "Start k3s:\n  systemctl start k3s"]
 
-    assert [*merged(steps)] == steps
+    assert [*merge_similar(steps)] == steps
 
 
 def test_manual_step_of_an_earlier_release_keeps_its_command_on_one_line(world: RecoveryWorld) -> None:
     instruction = "start etcd: systemctl start --no-block etcd || systemctl restart --no-block kubelet"
-    step = ByHand(id="01-by-hand-cp1", phase=0, node="cp1", title="by hand on cp1: start etcd", instruction=instruction)
+    step = ManualStep(
+        id="01-by-hand-cp1", phase=0, node="cp1", title="by hand on cp1: start etcd", instruction=instruction
+    )
     plan = world.plan.model_copy(update={"steps": (step,)})
     started = JournalEntry(
         recovery_id=plan.recovery_id, number=1, at=plan.made_at, kind=EntryKind.INTENT, step=step.id, detail=step.title
     )
     prompt = io.StringIO()
-    questions = Questions(
+    questions = Prompter(
         io.StringIO("done\n"), Screen(prompt, columns=40), subject="prod", cancellation=world.cancellation
     )
 
-    assert questions.has_done(step)
+    assert questions.confirm_manual_step(step)
     assert instruction in prompt.getvalue()
     assert f"Waiting for a manual step on cp1:\n  {instruction}\n" in shown(
         status_page(RecoveryStatus.of(plan, [started]), now=plan.made_at)

@@ -15,11 +15,11 @@ import pytest
 
 from etcd_dr.adapters.context import NoEvents
 from etcd_dr.cli import program
-from etcd_dr.cli.health import StoredSnapshots
-from etcd_dr.cli.process import Process, StopHandler, read_answer, stopped_by_signals, whoami
-from etcd_dr.cli.program import Call, carry_out
-from etcd_dr.cli.recovery.session import usual_state_dir
-from etcd_dr.cli.run import Run, confirm
+from etcd_dr.cli.health import SnapshotFactsReader
+from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.process import Process, StopHandler, cancel_on_signals, read_user_input, whoami
+from etcd_dr.cli.program import ProgramCall, execute
+from etcd_dr.cli.recovery.session_setup import default_state_dir
 from etcd_dr.commands import GlobalOptions
 from etcd_dr.errors import Busy, Cancelled, ConfigError, StoreUnreachable, UsageError
 from scenarios.command_line import CommandLine, Stream
@@ -37,9 +37,9 @@ def write(path: Path, name: str, more: str = "") -> Path:
     return path
 
 
-def run(places: tuple[Path, ...] = (), environment: dict[str, str] | None = None, **options: object) -> Run:
+def run(places: tuple[Path, ...] = (), environment: dict[str, str] | None = None, **options: object) -> Invocation:
     process = Process(environment or {}, Stream(), Stream(), Stream(), places)
-    return Run(GlobalOptions(**options), process)
+    return Invocation(GlobalOptions(**options), process)
 
 
 def test_named_file_counts_before_the_usual_places(tmp_path: Path) -> None:
@@ -60,7 +60,7 @@ def test_named_file_counts_before_the_usual_places(tmp_path: Path) -> None:
 
 def test_password_of_the_environment_reaches_etcd_as_a_file_in_memory() -> None:
     """Adapters read secrets from files; this one has no name on any disk."""
-    etcd = run(environment={"ETCDCTL_ENDPOINTS": "h:1", "ETCDCTL_USER": "root:hunter2"}).target().need_etcd()
+    etcd = run(environment={"ETCDCTL_ENDPOINTS": "h:1", "ETCDCTL_USER": "root:hunter2"}).target().require_etcd()
 
     assert etcd.password_file.read_text() == etcd.password_file.read_text() == "hunter2", (
         "it can be read for every connection"
@@ -88,7 +88,7 @@ def test_service_logs_json_at_info_and_waits_for_a_store_that_is_starting() -> N
     service.events.emit("a", level="info")
 
     assert json.loads(told.stderr.getvalue())["event"] == "a"
-    assert (told.context().is_awaited, service.is_awaited) == (True, False)
+    assert (told.context().fail_fast, service.fail_fast) == (True, False)
 
 
 def test_answers_that_say_it_all_log_only_on_request() -> None:
@@ -100,17 +100,19 @@ def test_answers_that_say_it_all_log_only_on_request() -> None:
 def test_store_that_failed_just_now_is_not_asked_again_for_the_same_round() -> None:
     """Its timeouts are what a person waits for before the members are judged; the next round asks afresh."""
     world = World()
-    stored = StoredSnapshots(run(endpoints="http://127.0.0.1:1", store="/backups").target(), world.archive)
-    stored.just_failed = StoreUnreachable("no answer")
+    stored = SnapshotFactsReader(run(endpoints="http://127.0.0.1:1", store="/backups").target(), world.archive)
+    stored.pending_error = StoreUnreachable("no answer")
 
-    assert (stored.facts().failure.code, len(world.store.calls)) == ("store.unreachable", 0)
-    assert stored.facts().failure is None
+    assert (stored.read().failure.code, len(world.store.calls)) == ("store.unreachable", 0)
+    assert stored.read().failure is None
 
 
 def confirmed(typed: str | None, *, yes: bool = False) -> str:
     """Return what was said until the confirmation was given. None: there is no terminal."""
     said, stdin = Stream(), Stream(typed or "", is_terminal=typed is not None)
-    confirm(Run(GlobalOptions(), Process({}, stdin, Stream(), said, ())), "2 are removed", cluster="prod", yes=yes)
+    confirm(
+        Invocation(GlobalOptions(), Process({}, stdin, Stream(), said, ())), "2 are removed", cluster="prod", yes=yes
+    )
     return said.getvalue()
 
 
@@ -141,11 +143,11 @@ def test_user_without_a_home_is_asked_for_places(tmp_path: Path, monkeypatch: py
     monkeypatch.setattr(pwd, "getpwuid", lambda number: {}[number])
 
     with pytest.raises(ConfigError) as raised:
-        usual_state_dir({})
+        default_state_dir({})
     asked = CommandLine(tmp_path)("request", "snapshot", "--cluster", "prod")
 
     assert "--state-dir" in raised.value.next_step
-    assert usual_state_dir({"XDG_STATE_HOME": "/var/lib"}) == Path("/var/lib/etcd-dr")
+    assert default_state_dir({"XDG_STATE_HOME": "/var/lib"}) == Path("/var/lib/etcd-dr")
     assert (asked.status, "--kubeconfig FILE" in asked.err) == (78, True)
     assert whoami().startswith("unknown@")
 
@@ -155,7 +157,7 @@ def test_first_signal_asks_and_second_insists(number: signal.Signals) -> None:
     """Work gets the time to abort cleanly, and a person who cannot wait is obeyed."""
     before = signal.getsignal(number)
 
-    with stopped_by_signals() as switch:
+    with cancel_on_signals() as switch:
         signal.raise_signal(number)
         assert (switch.is_cancelled, switch.reason) == (True, number.name)
         with pytest.raises(KeyboardInterrupt):
@@ -168,23 +170,23 @@ def test_first_signal_asks_and_second_insists(number: signal.Signals) -> None:
 def test_signal_while_a_question_is_written_is_an_answer(number: signal.Signals) -> None:
     """Nothing is read any more, although there would be something to read: the person has left."""
     reading, writing = os.pipe()
-    with stopped_by_signals(), os.fdopen(reading) as stdin, os.fdopen(writing, "w") as keyboard:
+    with cancel_on_signals(), os.fdopen(reading) as stdin, os.fdopen(writing, "w") as keyboard:
         keyboard.write("yes\n")
         keyboard.flush()
         signal.raise_signal(number)
 
-        assert read_answer(stdin) == ""
+        assert read_user_input(stdin) == ""
 
 
 def test_signal_that_was_lost_before_throws_the_switch() -> None:
     """A KeyboardInterrupt that comes while a library compiles a pattern is only printed, and stops nothing."""
-    stop_handler = StopHandler(tell=lambda _: None, may_end_hard=lambda: False)
+    stop_handler = StopHandler(report=lambda _: None, can_force_exit=lambda: False)
     before = signal.signal(signal.SIGTERM, stop_handler)
     try:
         with suppress(KeyboardInterrupt):
             signal.raise_signal(signal.SIGTERM)
 
-        with stopped_by_signals() as switch:
+        with cancel_on_signals() as switch:
             reason = switch.reason
     finally:
         signal.signal(signal.SIGTERM, before)
@@ -222,7 +224,7 @@ def test_signal_while_loading_stops(process: Process, monkeypatch: pytest.Monkey
 
 def test_signal_that_a_library_turns_into_an_error_stops(process: Process, monkeypatch: pytest.MonkeyPatch) -> None:
     """pydantic tells an interrupt while it builds a validator as a mistake in the model, and keeps no trace of it."""
-    stop_handler = StopHandler(tell=lambda _: None, may_end_hard=lambda: False)
+    stop_handler = StopHandler(report=lambda _: None, can_force_exit=lambda: False)
 
     def build(*_: Any, **__: Any) -> None:
         with suppress(KeyboardInterrupt):
@@ -231,7 +233,7 @@ def test_signal_that_a_library_turns_into_an_error_stops(process: Process, monke
 
     monkeypatch.setattr(program, "parse", build)
 
-    assert carry_out(Call(process, ["version"]), stop_handler) == Cancelled.exit_status
+    assert execute(ProgramCall(process, ["version"]), stop_handler) == Cancelled.exit_status
     assert process.stderr.getvalue().startswith("error: the operation was canceled (SIGTERM)\n")
 
 

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from etcd_dr import __version__
-from etcd_dr.cli.output import Output
+from etcd_dr.cli.output import OutputFormat
 from etcd_dr.cli.usage import OPTION_HINTS
+from etcd_dr.command_aliases import ALIASES, COMMAND_HINTS
+from etcd_dr.command_parser import ParseState
 from etcd_dr.commands import ROOT, GlobalOptions
 from etcd_dr.errors import UsageError
-from etcd_dr.grammar import Invocation
-from etcd_dr.habits import ALIASES, COMMAND_HINTS
 from fakes.loopback import closed_port
 from scenarios.command_line import CommandLine
 
@@ -147,12 +147,12 @@ def test_hint_for_another_tool_is_not_given_where_it_does_not_apply(cli: Command
 
 
 def test_nearest_word_wins_and_lists_add_up() -> None:
-    earlier = GlobalOptions(store="/a", recipient=["one"], output=Output.JSON, no_encryption=True)
+    earlier = GlobalOptions(store="/a", recipient=["one"], output=OutputFormat.JSON, no_encryption=True)
 
-    options = GlobalOptions(store="/b", recipient=["two"]).over(earlier)
+    options = GlobalOptions(store="/b", recipient=["two"]).merged_with(earlier)
 
     assert (options.store, options.recipient) == ("/b", ["one", "two"])
-    assert (options.output, options.no_encryption) == (Output.JSON, True)
+    assert (options.output, options.no_encryption) == (OutputFormat.JSON, True)
 
 
 def test_form_of_the_answer_may_be_asked_for_anywhere(cli: CommandLine) -> None:
@@ -220,6 +220,6 @@ def test_file_to_write_may_be_a_link_that_leads_nowhere_yet(tmp_path: Path) -> N
     """Only a file that is there has to be readable."""
     (tmp_path / "key").symlink_to(tmp_path / "later")
 
-    _, options = ROOT.parse(["keygen", "--to", str(tmp_path / "key")], Invocation())
+    _, options = ROOT.parse(["keygen", "--to", str(tmp_path / "key")], ParseState())
 
     assert options.file == tmp_path / "key"

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms.shell import LocalShell, Visit
+from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
 from etcd_dr.adapters.platforms.static_pod import StaticPodService
 from etcd_dr.config.load import load_config, parse_config
 from etcd_dr.config.model import Config
@@ -303,8 +303,8 @@ def test_kubeadm_needs_nothing_but_its_nodes_whose_addresses_are_as_ssh_takes_th
     """Everything else has kubeadm's own default."""
     section = control_plane(f"platform: static-pod, {NODES}")
     by_name = control_plane("platform: kubeadm, nodes: [{name: cp1, address: '[fd00::5]'}]")
-    shell = LocalShell("cp1", place="here", cancellation=CancellationSwitch())
-    visit = Visit.begin(shell, deadline=1, recovery_id="r1")
+    shell = LocalShell("cp1", location="here", cancellation=CancellationSwitch())
+    visit = NodeSession.start(shell, deadline=1, recovery_id="r1")
 
     assert section.static_pod.manifests_dir == "/etc/kubernetes/manifests"
     assert StaticPodService(visit, section.static_pod).recovery_dir == "/etc/kubernetes/etcd-dr-r1"

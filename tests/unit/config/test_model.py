@@ -10,7 +10,7 @@ from etcd_dr.config.fields import Section
 from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import Config
 from etcd_dr.config.target import Target
-from tools.configuration_page import EXAMPLE, PAGE, page
+from tools.configuration_page import EXAMPLE, PAGE, render_page
 
 BUILT_ON_IMPORT = """
 from etcd_dr.config.fields import Section
@@ -28,7 +28,7 @@ def sections(kind: type[Section] = Section) -> list[type[Section]]:
 
 def test_page_is_current_explains_what_is_required_and_has_an_example_that_works() -> None:
     """After a change of the model: make pages."""
-    made = page()
+    made = render_page()
 
     lines = [line for line in made.splitlines() if line.startswith("| `")]
     assert len(lines) > 80

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_dr.config.export import named_files, shareable_yaml
+from etcd_dr.config.export import export_cluster_yaml, list_kit_prerequisites
 from etcd_dr.config.layers import resolve_all
 from etcd_dr.config.load import parse_config
 from etcd_dr.config.target import Target
@@ -46,7 +46,7 @@ def test_kits_copy_means_the_same() -> None:
         tools={"directories": ["/opt/etcd"]},
     )
 
-    [copy] = resolve_all(parse_config(shareable_yaml(said, cluster="prod"), {}, subject="kit"))
+    [copy] = resolve_all(parse_config(export_cluster_yaml(said, cluster="prod"), {}, subject="kit"))
 
     assert copy == said
 
@@ -55,7 +55,7 @@ def test_named_files_are_those_that_must_be_brought() -> None:
     """With the key that names each; places that etcd-dr makes itself are none."""
     said = target({"etcd": {"endpoints": ["https://a:2379"], "cacert": "/k/ca", "cert": "/k/c", "key": "/k/key"}})
 
-    assert {key: str(path) for key, path in named_files(said)} == {
+    assert {key: str(path) for key, path in list_kit_prerequisites(said)} == {
         "store.s3.access_key_file": "/k/a",
         "store.s3.secret_key_file": "/k/s",
         "etcd.cacert": "/k/ca",
@@ -70,4 +70,4 @@ def test_kit_needs_a_way_to_the_cluster() -> None:
     nobody = Target(name="prod", store=target().store)
 
     with pytest.raises(ConfigError, match="no connection to the cluster"):
-        shareable_yaml(nobody, cluster="prod")
+        export_cluster_yaml(nobody, cluster="prod")

@@ -11,7 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
-from etcd_dr.config.stores import DirectorySection, S3Section, StoreSection, parse_store_url, read_store
+from etcd_dr.config.stores import DirectorySection, S3Section, StoreSection, parse_store_url, resolve_store
 from rows import rows
 
 OFFSITE = StoreSection.model_validate({"name": "offsite", "s3": {"bucket": "backups", "endpoint": "https://minio"}})
@@ -129,18 +129,18 @@ def test_url_that_is_printed_leads_back_with_all_that_was_said() -> None:
         "s3://backups?sse=customer&sse_customer_key_file=/k&call_timeout=2m&credentials_file=/c%26d&profile=a",
     ):
         section = parse_store_url(text)
-        assert parse_store_url(section.pasteable(f"s3://backups/{section.prefix}")) == section
+        assert parse_store_url(section.url_with_settings(f"s3://backups/{section.prefix}")) == section
 
 
 @pytest.mark.usefixtures("here")
 def test_what_may_mean_something_else_is_told() -> None:
     """Files of variables name variables where no shell fills them in; earlier versions stored below a blank."""
-    assert all(reading in read_store("backups").doubt for reading in ("./backups", "s3://backups"))
-    assert "$HOME" in read_store("$HOME/backups").doubt
-    assert "$(CLUSTER)" in read_store("s3://backups/$(CLUSTER)").note
-    assert "%20" in read_store("s3://backups/prod ").note
+    assert all(reading in resolve_store("backups").ambiguity for reading in ("./backups", "s3://backups"))
+    assert "$HOME" in resolve_store("$HOME/backups").ambiguity
+    assert "$(CLUSTER)" in resolve_store("s3://backups/$(CLUSTER)").note
+    assert "%20" in resolve_store("s3://backups/prod ").note
     assert parse_store_url("s3://backups/prod%20").prefix == "prod "
-    assert not read_store("s3://backups/prod\r\n").note, "it never was a part"
+    assert not resolve_store("s3://backups/prod\r\n").note, "it never was a part"
 
 
 def test_printed_url_of_a_configured_store_has_what_leads_there() -> None:
@@ -148,10 +148,10 @@ def test_printed_url_of_a_configured_store_has_what_leads_there() -> None:
     settings = {"bucket": "backups", "endpoint": "https://minio", "credentials_file": "/c", "sse": "AES256"}
     store = StoreSection.model_validate({"name": "offsite", "s3": settings})
 
-    printed = store.pasteable("s3://backups/v1/prod/")
+    printed = store.url_with_settings("s3://backups/v1/prod/")
 
     assert printed == "s3://backups/v1/prod/?endpoint=https://minio"
-    assert read_store(printed, known=(store,)).section.s3 == store.s3
+    assert resolve_store(printed, configured_stores=(store,)).section.s3 == store.s3
 
 
 @pytest.mark.parametrize("text", ["s3://backups/prod", "/mnt/backups", "file:///mnt/backups"])
@@ -165,27 +165,27 @@ def test_bare_word_is_a_directory_that_is_there(here: Path) -> None:
     """As it always was: scripts use it."""
     (here / "backups" / "etcd").mkdir(parents=True)
 
-    assert read_store("backups").section.directory == parse_store_url("./backups").directory
-    assert not read_store("backups").doubt
-    assert not read_store("backups/etcd", known=(OFFSITE,)).doubt
+    assert resolve_store("backups").section.directory == parse_store_url("./backups").directory
+    assert not resolve_store("backups").ambiguity
+    assert not resolve_store("backups/etcd", configured_stores=(OFFSITE,)).ambiguity
 
 
 def test_store_of_the_configuration_is_not_mixed_up_with_a_directory(here: Path) -> None:
     """A new directory of the same name is refused; one that holds snapshots stays what it was, and the user is told."""
-    by_name = read_store("offsite", known=(OFFSITE,))
+    by_name = resolve_store("offsite", configured_stores=(OFFSITE,))
     assert by_name.section == OFFSITE
     assert by_name.note == "", "it can mean nothing else"
 
     (here / "offsite").mkdir()
-    refused = read_store("offsite", known=(OFFSITE,))
+    refused = resolve_store("offsite", configured_stores=(OFFSITE,))
     (here / "offsite" / "v1").mkdir()
-    in_use = read_store("offsite", known=(OFFSITE,))
+    in_use = resolve_store("offsite", configured_stores=(OFFSITE,))
 
-    assert all(reading in refused.doubt for reading in ("./offsite", "the configured store"))
-    assert not in_use.doubt
+    assert all(reading in refused.ambiguity for reading in ("./offsite", "the configured store"))
+    assert not in_use.ambiguity
     assert in_use.section.directory is not None
     assert "the configured store" in in_use.note
-    assert read_store("./offsite", known=(OFFSITE,)).note == ""
+    assert resolve_store("./offsite", configured_stores=(OFFSITE,)).note == ""
 
 
 def test_directory_with_a_blank_in_its_name_stays_in_use(here: Path) -> None:
@@ -194,7 +194,7 @@ def test_directory_with_a_blank_in_its_name_stays_in_use(here: Path) -> None:
     assert parse_store_url(f"{here}/old ").directory == DirectorySection(path=here / "old ")
 
     (here / "old").mkdir()
-    assert "is ambiguous" in read_store(f"{here}/old ").doubt
+    assert "is ambiguous" in resolve_store(f"{here}/old ").ambiguity
 
 
 def test_url_of_a_clusters_folder_leads_to_its_store(here: Path) -> None:
@@ -203,23 +203,23 @@ def test_url_of_a_clusters_folder_leads_to_its_store(here: Path) -> None:
     (folder / "snapshots" / "x").mkdir(parents=True)
     (folder / "snapshots" / "x" / "data").touch()
     for text in (f"file://{folder}/", f"file://{folder}/snapshots/x/data", str(folder)):
-        found = read_store(text).folder_of
+        found = resolve_store(text).folder_of
         assert found is not None
         assert (found[0].directory, found[1]) == (DirectorySection(path=here / "a%20b"), "prod")
 
     (folder / "v1").mkdir()
 
-    assert read_store(str(folder)).folder_of is None
-    assert read_store(f"{here}/gone/v1/prod").folder_of is None, "it may be a mount that did not come up"
+    assert resolve_store(str(folder)).folder_of is None
+    assert resolve_store(f"{here}/gone/v1/prod").folder_of is None, "it may be a mount that did not come up"
 
 
 def test_folder_in_a_configured_bucket_has_its_settings() -> None:
     """The URL that is printed has no room for the endpoint and the keys."""
-    said = read_store("s3://backups/v1/prod/", known=(OFFSITE,))
+    said = resolve_store("s3://backups/v1/prod/", configured_stores=(OFFSITE,))
 
     assert said.section.s3 == OFFSITE.s3
     assert said.folder_of == (OFFSITE, "prod")
-    assert read_store("s3://backups/v1/prod/").section.s3 != OFFSITE.s3
+    assert resolve_store("s3://backups/v1/prod/").section.s3 != OFFSITE.s3
 
 
 @pytest.mark.parametrize("ending", [" ", "\r", "\n", '"'])

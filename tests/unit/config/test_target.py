@@ -20,7 +20,7 @@ from etcd_dr.config.model import Config
 from etcd_dr.config.target import Target
 from etcd_dr.errors import ConfigError, EtcdDrError, UsageError
 from etcd_dr.wiring.recovery import recovery_limits
-from etcd_dr.workflows.recovery.work import TALOS_LIMITS, RecoveryLimits
+from etcd_dr.workflows.recovery.execution import TALOS_LIMITS, RecoveryLimits
 from rows import rows
 
 ETCD = "etcd: {endpoints: [https://m1:1], cacert: /ca}"
@@ -55,21 +55,21 @@ def resolve(file: str, said: str) -> Target:
 
 def waits(target: Target) -> tuple[float, ...]:
     """Return how long a connection, a question and a question of a health round may take."""
-    etcd = target.need_etcd()
+    etcd = target.require_etcd()
     return tuple(each.total_seconds() for each in (etcd.dial_timeout, etcd.request_timeout, target.health.timeout))
 
 
 FACTS: dict[str, Callable[[Any], object]] = {
     "name": lambda target: target.name,
     "labels": lambda target: target.labels,
-    "at": lambda target: target.etcd and ",".join(target.need_etcd().endpoints),
+    "at": lambda target: target.etcd and ",".join(target.require_etcd().endpoints),
     "tls": lambda target: f"{target.etcd.cacert} {target.etcd.cert} {target.etcd.key}",
     "login": lambda target: f"{target.etcd.username}:{target.password}",
-    "store": lambda target: str(target.need_store().directory.path),
+    "store": lambda target: str(target.require_store().directory.path),
     "waits": waits,
     "set": lambda target: " ".join(target.etcd.pods.model_dump(exclude_unset=True).values()),
     "platform": lambda target: target.platform,
-    "talos": lambda target: target.talos and target.need_talos().model_dump(mode="json", exclude_unset=True),
+    "talos": lambda target: target.talos and target.require_talos().model_dump(mode="json", exclude_unset=True),
     "unchecked": lambda target: target.etcd.insecure_skip_tls_verify,
 }
 READ = {
@@ -156,7 +156,7 @@ def test_what_does_not_count_or_is_not_checked_is_told(file: str, said: str, pat
 def test_talos_waits_as_long_as_was_said() -> None:
     target = resolve(TALOS, HASTY)
 
-    assert target.need_talos().request_timeout.total_seconds() == target.health.timeout.total_seconds() == 8
+    assert target.require_talos().request_timeout.total_seconds() == target.health.timeout.total_seconds() == 8
 
 
 def test_recovery_is_as_patient_as_configured_and_never_hasty() -> None:
@@ -227,11 +227,11 @@ def test_what_does_not_fit_is_blamed_on_who_said_it(
 
 
 MISSING = {
-    "etcd": (Target.need_etcd, "no etcd endpoints", ["--endpoints"]),
-    "Talos": (Target.need_talos, "Talos", ["--talosconfig"]),
-    "store": (Target.need_store, "no store", ["--store"]),
+    "etcd": (Target.require_etcd, "no etcd endpoints", ["--endpoints"]),
+    "Talos": (Target.require_talos, "Talos", ["--talosconfig"]),
+    "store": (Target.require_store, "no store", ["--store"]),
     "nothing is stored in clear unasked": (
-        Target.need_recipients,
+        Target.require_recipients,
         "no recipient",
         ["etcd-dr keygen", "--no-encryption"],
     ),

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.config.cluster import check_cron
-from etcd_dr.config.durations import duration_text, long_duration_text, parse_duration, parse_long_duration
+from etcd_dr.config.cluster import normalize_cron
+from etcd_dr.config.durations import format_config_duration, format_long_duration, parse_duration, parse_long_duration
 
 SPELLINGS = {
     timedelta(0): ["0s"],
@@ -101,15 +101,19 @@ def test_long_time_in_m_names_both_readings(text: str, pattern: str) -> None:
 @given(st.integers(min_value=0, max_value=10**12).map(lambda count: timedelta(milliseconds=count)))
 def test_text_of_a_duration_is_read_back_as_the_same(duration: timedelta) -> None:
     """What a kit writes into its configuration opens again."""
-    assert parse_duration(duration_text(duration)) == parse_long_duration(long_duration_text(duration)) == duration
+    assert (
+        parse_duration(format_config_duration(duration))
+        == parse_long_duration(format_long_duration(duration))
+        == duration
+    )
 
 
 @pytest.mark.parametrize(("fields", "texts"), SCHEDULES.items(), ids=str)
 def test_what_means_one_schedule_is_taken(fields: str, texts: list[str]) -> None:
-    assert {check_cron(text) for text in texts} == {fields}
+    assert {normalize_cron(text) for text in texts} == {fields}
 
 
 @pytest.mark.parametrize(("text", "line"), NO_SCHEDULES.items())
 def test_what_means_another_schedule_or_none_is_refused_with_the_line_to_write(text: str, line: str) -> None:
     with pytest.raises(ValueError, match=re.escape(line)):
-        check_cron(text)
+        normalize_cron(text)

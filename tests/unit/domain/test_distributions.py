@@ -8,7 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.nodes.distributions import K3S, Server, server_started_by, server_with, with_settings
+from etcd_dr.domain.nodes.distributions import (
+    K3S,
+    DistributionServer,
+    server_from_command,
+    server_from_path,
+    with_settings,
+)
 from etcd_dr.hints import hint_commands
 
 
@@ -26,7 +32,7 @@ from etcd_dr.hints import hint_commands
 )
 def test_server_is_known_by_what_starts_it(command: list[str], name: str | None, root: str) -> None:
     """`--data-dir` moves everything; an agent has no etcd."""
-    server = server_started_by(command)
+    server = server_from_command(command)
 
     assert (server and server.distribution.name) == name
     assert server is None or server.path("x") == f"{root}/x"
@@ -34,28 +40,30 @@ def test_server_is_known_by_what_starts_it(command: list[str], name: str | None,
 
 def test_settings_count_in_their_order_and_flags_before_them() -> None:
     """As k3s reads config.yaml, config.yaml.d and its command line."""
-    server = with_settings(Server(K3S), [{"data-dir": "/a", "server": "https://cp1:6443"}, {"data-dir": "/b"}])
-    flagged = server_started_by(["k3s", "server", "--data-dir", "/c"])
+    server = with_settings(
+        DistributionServer(K3S), [{"data-dir": "/a", "server": "https://cp1:6443"}, {"data-dir": "/b"}]
+    )
+    flagged = server_from_command(["k3s", "server", "--data-dir", "/c"])
     assert flagged is not None
 
-    assert (server.data_dir, server.joins) == ("/b/server/db/etcd", "https://cp1:6443")
+    assert (server.data_dir, server.join_url) == ("/b/server/db/etcd", "https://cp1:6443")
     assert with_settings(flagged, [{"data-dir": "/a"}]).data_dir == "/c/server/db/etcd"
 
 
 def test_restore_has_the_units_flags_and_no_secret() -> None:
     """What is typed by hand gets neither them nor the unit's environment; `--server` is refused."""
     words = ["k3s", "server", "--server", "https://cp1:6443", "--token", "s3cret", "--node-ip", "10.0.0.1", "--etcd-s3"]
-    server = server_started_by(words)
+    server = server_from_command(words)
     assert server is not None
 
-    assert server.restore("/root/a b.db") == (
+    assert server.restore_command("/root/a b.db") == (
         "k3s server --node-ip 10.0.0.1 --cluster-reset --etcd-s3=false '--cluster-reset-restore-path=/root/a b.db'"
     )
 
 
 def test_first_server_has_no_server_to_take_out() -> None:
     """Where it is not known whether it joined another one, the steps say it."""
-    first, unknown = with_settings(Server(K3S), [{"cluster-init": True}]), Server(K3S)
+    first, unknown = with_settings(DistributionServer(K3S), [{"cluster-init": True}]), DistributionServer(K3S)
 
     assert len([*first.restore_steps()]) == len([*unknown.restore_steps()]) - 2
 
@@ -74,7 +82,7 @@ def test_first_server_has_no_server_to_take_out() -> None:
 )
 def test_file_tells_the_distribution(path: str, found: tuple[str, str] | None) -> None:
     """Below another root, too; kubeadm's files are none of theirs."""
-    server = server_with(path)
+    server = server_from_path(path)
 
     assert (server and (server.distribution.name, server.root)) == found
 
@@ -82,8 +90,8 @@ def test_file_tells_the_distribution(path: str, found: tuple[str, str] | None) -
 def test_first_server_without_data_is_not_started(tmp_path: Path) -> None:
     """It would begin an empty cluster, where nothing names the one to join."""
     settings = tmp_path / "config.yaml"
-    server = Server(replace(K3S, told_in=f"{tmp_path} {tmp_path}/none*", unit="$0.service"))
-    [command] = hint_commands(server.join_anew(has_data=False).replace("systemctl start", "echo"))
+    server = DistributionServer(replace(K3S, join_config_paths=f"{tmp_path} {tmp_path}/none*", unit="$0.service"))
+    [command] = hint_commands(server.rejoin_hint(has_data=False).replace("systemctl start", "echo"))
     said = []
 
     for text in ("cluster-init: true\n", '"server": https://cp1:6443\n'):

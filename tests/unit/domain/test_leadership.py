@@ -11,12 +11,12 @@ from hypothesis import strategies as st
 
 from etcd_dr.domain.operator.leadership import (
     Candidacy,
+    LeaseDistribution,
     LeaseRecord,
     LeaseTimings,
-    Spread,
-    leases_to_ask_for,
+    choose_leases_to_request,
     may_acquire,
-    should_give,
+    should_release_lease,
 )
 from fakes.clock import MORNING
 from rows import rows
@@ -36,8 +36,8 @@ def seen(*sights: tuple[int, LeaseRecord | None], name: str = "prod", me: str = 
 
 def led(name: str = "prod", *, wanted_by: str = "", answered_at: float = 0) -> Candidacy:
     free = seen((0, None), name=name)
-    return free.written(
-        replace(free.acquisition(MORNING), version="2", wanted_by=wanted_by), begun_at=0, at=answered_at
+    return free.after_write(
+        replace(free.acquisition(MORNING), version="2", wanted_by=wanted_by), started_at=0, at=answered_at
     )
 
 
@@ -45,8 +45,8 @@ def held_by(name: str, holder: str, *, wanted_by: str = "") -> Candidacy:
     return seen((0, replace(THEIRS, cluster=name, holder=holder, wanted_by=wanted_by)), name=name)
 
 
-def spread(*views: Candidacy) -> Spread:
-    return Spread.seen(views, me="a", now=1)
+def spread(*views: Candidacy) -> LeaseDistribution:
+    return LeaseDistribution.from_candidacies(views, me="a", now=1)
 
 
 FREE_FROM = {
@@ -80,7 +80,7 @@ def test_term_counts_from_the_beginning_of_the_write_and_ends_with_another_name_
 
 
 def test_each_term_has_a_higher_number_than_the_last_and_a_lapsed_one_is_never_picked_up() -> None:
-    lapsed = led().ended()
+    lapsed = led().without_term()
 
     assert [view.acquisition(MORNING).transitions for view in (seen((0, None)), seen((0, THEIRS)), lapsed)] == [1, 5, 2]
     assert led().renewal(MORNING).transitions == 1
@@ -97,38 +97,38 @@ def test_letting_go_makes_it_free_at_once_and_keeps_the_wish() -> None:
 def test_replica_with_too_few_asks_once_for_what_it_lacks_and_not_when_the_spread_is_fair() -> None:
     views = [held_by(f"c{n}", "b") for n in range(5)]
 
-    asked = leases_to_ask_for(views, spread(*views), now=1)
+    asked = choose_leases_to_request(views, spread(*views), now=1)
 
-    after = [replace(v, record=v.hand_over_request()) if v in asked else v for v in views]
-    assert (len(asked), spread(*after).mine, spread(*after).most) == (2, 0, 3)
-    assert leases_to_ask_for(after, spread(*after), now=1) == ()
-    assert leases_to_ask_for(views[:1], spread(views[0]), now=1) == ()
+    after = [replace(v, record=v.handover_request()) if v in asked else v for v in views]
+    assert (len(asked), spread(*after).local_count, spread(*after).fair_share) == (2, 0, 3)
+    assert choose_leases_to_request(after, spread(*after), now=1) == ()
+    assert choose_leases_to_request(views[:1], spread(views[0]), now=1) == ()
 
 
 def test_holder_gives_what_was_asked_for_until_it_has_its_share() -> None:
     asked = led(wanted_by="c")
 
-    assert should_give(asked, spread(asked, led("c0"), led("c1")), now=1)
-    assert not should_give(asked, spread(asked, led("c0"), held_by("c9", "c")), now=1)
-    assert not should_give(led(), spread(led(), led("c0"), led("c1")), now=1)
+    assert should_release_lease(asked, spread(asked, led("c0"), led("c1")), now=1)
+    assert not should_release_lease(asked, spread(asked, led("c0"), held_by("c9", "c")), now=1)
+    assert not should_release_lease(led(), spread(led(), led("c0"), led("c1")), now=1)
 
 
 def test_whoever_has_its_share_leaves_a_free_lease_to_others_for_a_while() -> None:
     """One lease duration, after which nothing stays without a leader."""
     free = held_by("c3", "")
-    spread = Spread("a", 3, {"a": 1, "b": 1, "c": 1})
+    spread = LeaseDistribution("a", 3, {"a": 1, "b": 1, "c": 1})
 
     assert not may_acquire(free, spread, now=29)
     assert may_acquire(free, spread, now=30)
-    assert may_acquire(free, replace(spread, held={"a": 0, "b": 1, "c": 1}), now=0)
+    assert may_acquire(free, replace(spread, counts={"a": 0, "b": 1, "c": 1}), now=0)
 
 
 def test_a_lease_that_was_let_go_for_somebody_is_left_to_it() -> None:
     """The one that asked takes it at once, everybody else waits."""
     for_c = held_by("c3", "", wanted_by="c")
 
-    assert not may_acquire(for_c, Spread("a", 3, {"a": 0, "b": 1}), now=1)
-    assert may_acquire(replace(for_c, me="c"), Spread("c", 3, {"c": 1, "b": 1}), now=1)
+    assert not may_acquire(for_c, LeaseDistribution("a", 3, {"a": 0, "b": 1}), now=1)
+    assert may_acquire(replace(for_c, me="c"), LeaseDistribution("c", 3, {"c": 1, "b": 1}), now=1)
 
 
 @dataclass
@@ -151,12 +151,12 @@ class Elector:
         wall = MORNING + timedelta(seconds=beat)
         if self.view.leads(self.begun_at):
             self.wanted = self.view.renewal(wall)
-        elif self.view.ended().free_seconds(self.begun_at) is not None:
-            self.wanted = self.view.ended().acquisition(wall)
+        elif self.view.without_term().free_seconds(self.begun_at) is not None:
+            self.wanted = self.view.without_term().acquisition(wall)
 
     def hear(self, *, now: float) -> None:
         if self.answer is not None:
-            self.view = self.view.written(self.answer, begun_at=self.begun_at, at=self.local(now))
+            self.view = self.view.after_write(self.answer, started_at=self.begun_at, at=self.local(now))
 
 
 def leaders_over_time(

@@ -9,9 +9,9 @@ from typing import Any
 import pytest
 
 from etcd_dr import boltdb
-from etcd_dr.domain.left_behind import KeptNode, KubernetesLeft, address_of, switch_off
-from etcd_dr.domain.nodes.surroundings import Machine, compare_left
-from etcd_dr.domain.objects.stale import WORDS, find_left
+from etcd_dr.domain.nodes.environment import MachineIdentity, compare_stale_resources
+from etcd_dr.domain.objects.stale import STALE_OBJECT_KEY_PARTS, find_stale_objects
+from etcd_dr.domain.stale_state import RecordedNode, StaleKubernetesState, fail_open_hint, parse_masterlease_address
 from etcd_dr.hints import hint_commands
 from fakes.etcd_database import EtcdDatabase
 from fakes.stored_objects import key_of, stored
@@ -55,9 +55,9 @@ class Kubernetes:
         slices = ("endpointslices", "discovery.k8s.io/v1", "EndpointSlice", f"{name}-x7k2p", "system")
         self.add(*slices, **labels, endpoints=[endpoint])
 
-    def left(self) -> KubernetesLeft:
+    def left(self) -> StaleKubernetesState:
         leases = frozenset(self.database.leases)
-        return find_left(boltdb.records_with(self.database.to_bytes(), WORDS), leases)
+        return find_stale_objects(boltdb.records_with(self.database.to_bytes(), STALE_OBJECT_KEY_PARTS), leases)
 
 
 @pytest.mark.parametrize("write", [stored, as_json])
@@ -92,7 +92,11 @@ def test_addresses_without_a_lease_are_those_that_stay() -> None:
     kubernetes.database.delete(b"/registry/masterleases/10.0.0.5")
     kubernetes.database.put(b"/registry/example.com/masterleases/ns/mine", b"{}")
 
-    assert [address_of(key) for key in kubernetes.left().addresses] == ["10.0.0.2", "10.0.0.3", "fd00::4"]
+    assert [parse_masterlease_address(key) for key in kubernetes.left().addresses] == [
+        "10.0.0.2",
+        "10.0.0.3",
+        "fd00::4",
+    ]
 
 
 def test_record_in_the_store_can_have_no_other_key_removed_and_writes_no_command() -> None:
@@ -100,17 +104,19 @@ def test_record_in_the_store_can_have_no_other_key_removed_and_writes_no_command
     webhook = {"kind": KIND, "configuration": "x; reboot", "place": 0, "service": "a/b", "is_missing": True}
     said = {"addresses": ["/registry/secrets/a/b", "/registry/masterleases/10.0.0.1", "$(reboot)/masterleases/::1"]}
 
-    found = KubernetesLeft.model_validate({**said, "webhooks": [webhook]})
+    found = StaleKubernetesState.model_validate({**said, "webhooks": [webhook]})
 
     assert found.addresses == ("/registry/masterleases/10.0.0.1",)
-    assert not switch_off(found.webhooks)
+    assert not fail_open_hint(found.webhooks)
 
 
-def machine(*names: str, was_seen: bool = True) -> Machine:
-    return Machine(frozenset(names), was_seen=was_seen)
+def machine(*names: str, was_seen: bool = True) -> MachineIdentity:
+    return MachineIdentity(frozenset(names), was_inspected=was_seen)
 
 
-NODES = KubernetesLeft(nodes=tuple(KeptNode(name=f"cp{n}.example", addresses=(f"10.0.0.{n}",)) for n in (1, 2, 3)))
+NODES = StaleKubernetesState(
+    nodes=tuple(RecordedNode(name=f"cp{n}.example", addresses=(f"10.0.0.{n}",)) for n in (1, 2, 3))
+)
 
 
 @pytest.mark.parametrize(
@@ -124,9 +130,9 @@ NODES = KubernetesLeft(nodes=tuple(KeptNode(name=f"cp{n}.example", addresses=(f"
     ],
     ids=["all there", "one replaced", "one not seen", "etcd elsewhere", "no way to the nodes"],
 )
-def test_node_is_called_gone_only_where_that_is_sure(machines: list[Machine], gone: str) -> None:
+def test_node_is_called_gone_only_where_that_is_sure(machines: list[MachineIdentity], gone: str) -> None:
     """A wrong alarm here would end with a healthy node deleted."""
-    found = [*compare_left(NODES, machines, removes_addresses=True)]
+    found = [*compare_stale_resources(NODES, machines, removes_addresses=True)]
 
     assert [each.code for each in found] == ["kubernetes.gone_nodes"] * bool(gone)
     assert all(hint_commands(each.after) == [f"kubectl --kubeconfig FILE delete node {gone}"] for each in found)

@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 import pytest
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, ValidationError
 
-from etcd_dr.domain.validation_messages import mistakes
+from etcd_dr.domain.validation_messages import describe_validation_errors
 
 
 class Inner(BaseModel):
@@ -61,7 +61,7 @@ def test_mistake_is_told_without_the_librarys_words(field: str, value: object, s
     with pytest.raises(ValidationError) as caught:
         Record.model_validate({field: value})
 
-    assert list(mistakes(caught.value)) == [(field, said)]
+    assert list(describe_validation_errors(caught.value)) == [(field, said)]
 
 
 def test_list_whose_entries_are_wrong_is_not_called_empty_as_well() -> None:
@@ -69,4 +69,4 @@ def test_list_whose_entries_are_wrong_is_not_called_empty_as_well() -> None:
     with pytest.raises(ValidationError) as caught:
         Record.model_validate({"entries": (1,)})
 
-    assert list(mistakes(caught.value)) == [("entries.0", "must be text")]
+    assert list(describe_validation_errors(caught.value)) == [("entries.0", "must be text")]

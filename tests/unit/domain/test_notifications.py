@@ -17,13 +17,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
-from etcd_dr.domain.health.findings.evaluation import codes_of
+from etcd_dr.domain.health.cluster_check import ClusterCheck
+from etcd_dr.domain.health.findings.evaluation import finding_codes
 from etcd_dr.domain.health.report import HealthReport
-from etcd_dr.domain.operator.notifications import Ledger, Preferences, conditions_of, decide, runbook_page
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.operator.notifications import (
+    NotificationLedger,
+    ReceiverPreferences,
+    collect_conditions,
+    decide_notifications,
+    runbook_page,
+)
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.errors import Failure
-from fakes.catalogue import catalogue_of, snapshot, with_proof
+from fakes.catalog import catalog_of, snapshot, with_proof
 from fakes.clock import MORNING
 from fakes.conditions import condition
 from fakes.health_report import health_report
@@ -38,16 +44,16 @@ def report(*silent_members: str) -> HealthReport:
 
 
 def codes(**known: Any) -> list[str]:
-    return [condition.code for condition in conditions_of(**known)]
+    return [condition.code for condition in collect_conditions(**known)]
 
 
 def test_healthy_cluster_and_a_fresh_process_are_silent() -> None:
-    assert codes() == codes(report=report(), catalogue=catalogue_of(snapshot("2026-08-20 03:00"))) == []
+    assert codes() == codes(report=report(), catalog=catalog_of(snapshot("2026-08-20 03:00"))) == []
 
 
 def test_findings_are_conditions_worst_first() -> None:
     """Lost quorum stands before the members that are down."""
-    found = conditions_of(report=report("m2", "m3"))
+    found = collect_conditions(report=report("m2", "m3"))
 
     assert [c.severity.rank for c in found] == sorted((c.severity.rank for c in found), reverse=True)
     assert {"member.unreachable"} < {c.code for c in found}
@@ -60,7 +66,7 @@ def test_nobody_is_called_for_an_info_or_for_what_only_an_upgrade_would_bring_ou
     critical = Finding("etcd.downgrade_open", Severity.CRITICAL, "open", "")
     found = (*(Finding(code, Severity(severity), "", "") for code, severity in quiet.items()), critical)
 
-    assert list(conditions_of(report=replace(report(), findings=found))) == [critical]
+    assert list(collect_conditions(report=replace(report(), findings=found))) == [critical]
 
 
 def test_one_failed_run_is_repeated_before_anybody_is_told() -> None:
@@ -68,7 +74,7 @@ def test_one_failed_run_is_repeated_before_anybody_is_told() -> None:
     failure = Failure("store.denied", "the key is expired", "Renew it.")
 
     assert codes(failures=1, last_failure=failure) == []
-    [told] = conditions_of(failures=3, last_failure=failure)
+    [told] = collect_conditions(failures=3, last_failure=failure)
     assert (told.code, told.next_step) == ("snapshot.failing", "Renew it.")
     assert "the key is expired" in told.summary
 
@@ -77,22 +83,24 @@ def test_every_damaged_snapshot_is_told_by_itself() -> None:
     """The newest one is told by the health rules."""
     old, middle, newest = (snapshot(f"2026-08-{day} 03:00", state="damaged") for day in (18, 19, 20))
 
-    found = conditions_of(catalogue=catalogue_of(old, middle, newest))
+    found = collect_conditions(catalog=catalog_of(old, middle, newest))
 
     assert [c.about for c in found] == [str(old.id), str(middle.id)]
 
 
 def test_failed_drill_is_told_until_a_later_one_passes() -> None:
-    failed = with_proof(snapshot("2026-08-19 03:00"), ProofLevel.RESTORABLE, ProofResult.FAILED, detail="no start")
+    failed = with_proof(
+        snapshot("2026-08-19 03:00"), VerificationLevel.RESTORABLE, VerificationResult.FAILED, detail="no start"
+    )
     later = snapshot("2026-08-20 03:00")
 
-    assert "drill.failed" in codes(catalogue=catalogue_of(failed, later))
-    assert "drill.failed" not in codes(catalogue=catalogue_of(failed, with_proof(later, ProofLevel.RESTORABLE)))
+    assert "drill.failed" in codes(catalog=catalog_of(failed, later))
+    assert "drill.failed" not in codes(catalog=catalog_of(failed, with_proof(later, VerificationLevel.RESTORABLE)))
 
 
 def test_every_code_has_a_runbook_that_exists() -> None:
     """A link to a missing page is worse than none."""
-    documented = set(codes_of(ClusterRound))
+    documented = set(finding_codes(ClusterCheck))
     own = {"snapshot.failing", "snapshot.damaged", "drill.failed"}
 
     assert len(documented) > 40
@@ -100,7 +108,7 @@ def test_every_code_has_a_runbook_that_exists() -> None:
     assert own <= set(re.findall(r"`([a-z]+\.[a-z_]+)`", (DOCS / "how-to" / "send-notifications.md").read_text()))
 
 
-USUAL = Preferences(settle=timedelta(minutes=1), repeat=timedelta(hours=4))
+USUAL = ReceiverPreferences(settle=timedelta(minutes=1), repeat=timedelta(hours=4))
 HOLDING = {
     "down": condition("down"),
     "worse": condition("down", Severity.CRITICAL),
@@ -109,16 +117,18 @@ HOLDING = {
 }
 
 
-def follow(preferences: Preferences, looks: str) -> tuple[list[str], float | None]:
+def follow(preferences: ReceiverPreferences, looks: str) -> tuple[list[str], float | None]:
     """Return what is said, and the minute for which the last look asks for another."""
-    ledger: Ledger = {}
+    ledger: NotificationLedger = {}
     said = []
     for minute, _, names in (look.partition(":") for look in looks.split()):
         holding = [HOLDING[name] for name in names.split(",") if name]
-        verdict = decide(ledger, holding, now=MORNING + timedelta(minutes=float(minute)), preferences=preferences)
+        verdict = decide_notifications(
+            ledger, holding, now=MORNING + timedelta(minutes=float(minute)), preferences=preferences
+        )
         ledger = verdict.ledger
-        said += [f"{minute}:{change.value}:{entry.condition.code}" for change, entry in verdict.news]
-    return said, verdict.look_again_at and (verdict.look_again_at - MORNING) / timedelta(minutes=1)
+        said += [f"{minute}:{change.value}:{entry.condition.code}" for change, entry in verdict.updates]
+    return said, verdict.next_check_at and (verdict.next_check_at - MORNING) / timedelta(minutes=1)
 
 
 SETTLED, RAISED = "0:down 1:down", "1:raised:down"
@@ -126,7 +136,7 @@ TOLD = {
     "once, after it has settled": (USUAL, f"{SETTLED} 2:down", RAISED),
     "a blink is never told": (USUAL, "0:down 0.5 1:down 1.5 9", ""),
     "what lasts is repeated": (USUAL, f"{SETTLED} 240:down 241:down 242:down", f"{RAISED} 241:reminder:down"),
-    "unless nobody wants that": (Preferences(repeat=None), f"{SETTLED} 10000:down", RAISED),
+    "unless nobody wants that": (ReceiverPreferences(repeat=None), f"{SETTLED} 10000:down", RAISED),
     "what is over is told once it stays so": (USUAL, f"{SETTLED} 5 5.5:down 6 7 8", f"{RAISED} 7:resolved:down"),
     "worse at once, better not": (USUAL, f"{SETTLED} 2:worse 3:down 4:worse", f"{RAISED} 2:raised:down"),
     "one moment is one message with news first": (
@@ -135,12 +145,12 @@ TOLD = {
         f"{RAISED} 3:raised:skew 3:raised:tight 3:resolved:down",
     ),
     "the worst comes first though it is no news": (
-        Preferences(repeat=timedelta(hours=4)),
+        ReceiverPreferences(repeat=timedelta(hours=4)),
         "0:skew 1:skew 240:skew,down 241:skew,down",
         "1:raised:skew 241:reminder:skew 241:raised:down",
     ),
     "an end that is not told is forgotten all the same": (
-        Preferences(send_resolved=False, settle=timedelta(0)),
+        ReceiverPreferences(send_resolved=False, settle=timedelta(0)),
         "0:down 1 2:down",
         "0:raised:down 2:raised:down",
     ),
@@ -148,18 +158,18 @@ TOLD = {
 
 
 @rows("preferences, looks, said", TOLD)
-def test_receiver_is_told(preferences: Preferences, looks: str, said: str) -> None:
+def test_receiver_is_told(preferences: ReceiverPreferences, looks: str, said: str) -> None:
     assert follow(preferences, looks)[0] == said.split()
 
 
 def test_next_look_is_when_something_settles_or_is_to_be_repeated() -> None:
     assert [follow(USUAL, looks)[1] for looks in ("0:down", f"{SETTLED} 2:down")] == [1, 241]
-    assert follow(Preferences(repeat=None), f"{SETTLED} 10000:down")[1] is None
+    assert follow(ReceiverPreferences(repeat=None), f"{SETTLED} 10000:down")[1] is None
 
 
 def test_receiver_of_critical_things_hears_that_nobody_can_tell_and_of_its_clusters_only() -> None:
     """With every member dead the verdict is unknown, and that is the worst night of all."""
-    preferences = Preferences(min_severity=Severity.CRITICAL, clusters=frozenset({"prod"}))
+    preferences = ReceiverPreferences(min_severity=Severity.CRITICAL, clusters=frozenset({"prod"}))
 
     wanted = {
         (name, s) for name in ("prod", "stage") for s in Severity if preferences.wants(name, condition(severity=s))

@@ -8,14 +8,14 @@ from hypothesis import strategies as st
 
 from etcd_dr.adapters.etcd.proto import kv_pb2
 from etcd_dr.domain.protobuf import (
-    Malformed,
-    encoded_field,
-    encoded_varint,
-    fields,
-    message_of,
-    rewritten,
-    signed,
-    varint,
+    MalformedProtobuf,
+    decode_varint,
+    encode_field,
+    encode_varint,
+    iter_fields,
+    parse_protobuf,
+    rewrite_fields,
+    to_int64,
 )
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
@@ -27,68 +27,68 @@ def test_message_is_read_as_protobuf_wrote_it(key: bytes, created: int, version:
     """Negative numbers and empty fields too."""
     raw = kv_pb2.KeyValue(key=key, create_revision=created, version=version, value=value).SerializeToString()
 
-    message = message_of(raw)
+    message = parse_protobuf(raw)
 
-    assert (message.texts.get(KEY, b""), message.texts.get(VALUE, b"")) == (key, value)
-    assert [signed(message.integers.get(number, 0)) for number in (2, 4)] == [created, version]
+    assert (message.byte_strings.get(KEY, b""), message.byte_strings.get(VALUE, b"")) == (key, value)
+    assert [to_int64(message.integers.get(number, 0)) for number in (2, 4)] == [created, version]
     assert message.repeated is None
 
 
 @given(st.binary(), INT64)
 def test_protobuf_reads_what_is_written_here(key: bytes, version: int) -> None:
     """A negative number takes ten bytes, as an int64 does."""
-    read = kv_pb2.KeyValue.FromString(encoded_field(KEY, key) + encoded_field(4, version))
+    read = kv_pb2.KeyValue.FromString(encode_field(KEY, key) + encode_field(4, version))
 
     assert (read.key, read.version) == (key, version)
 
 
 @given(st.integers(0, 2**64 - 1), st.binary(max_size=3))
 def test_a_number_ends_where_it_ends(number: int, rest: bytes) -> None:
-    written = encoded_varint(number)
+    written = encode_varint(number)
 
-    assert varint(written + rest, 0) == (number, len(written))
+    assert decode_varint(written + rest, 0) == (number, len(written))
 
 
 @pytest.mark.parametrize("raw", ["08", "08" + "ff" * 10, "0001", "0a05616263", "0d0102", "0b0c", f"0a{'ff' * 9}01"])
 def test_what_is_no_message_is_malformed(raw: str) -> None:
     """No number, an endless one, field 0, text and a fixed field cut off, a group, and a length beyond anything."""
-    with pytest.raises(Malformed):
-        list(fields(bytes.fromhex(raw)))
+    with pytest.raises(MalformedProtobuf):
+        list(iter_fields(bytes.fromhex(raw)))
 
 
 def test_fixed_fields_are_passed_over_by_their_size() -> None:
     """Kubernetes has a double here and there; what lies behind it is still found."""
-    raw = b"\x09" + bytes(8) + b"\x15" + bytes(4) + encoded_field(3, "behind")
+    raw = b"\x09" + bytes(8) + b"\x15" + bytes(4) + encode_field(3, "behind")
 
-    assert list(fields(raw)) == [(1, bytes(8)), (2, bytes(4)), (3, b"behind")]
+    assert list(iter_fields(raw)) == [(1, bytes(8)), (2, bytes(4)), (3, b"behind")]
 
 
 def test_only_the_fields_at_the_path_are_changed() -> None:
     """Fields of the same number elsewhere stay, and so does the order."""
-    inner = encoded_field(1, "keep") + encoded_field(2, "cut") + encoded_field(2, "stay")
-    raw = encoded_field(2, "outside") + encoded_field(1, inner) + encoded_field(9, 7)
+    inner = encode_field(1, "keep") + encode_field(2, "cut") + encode_field(2, "stay")
+    raw = encode_field(2, "outside") + encode_field(1, inner) + encode_field(9, 7)
 
-    changed = rewritten(raw, [1, 2], lambda value: None if value == b"cut" else value)
+    changed = rewrite_fields(raw, [1, 2], lambda value: None if value == b"cut" else value)
 
-    left = encoded_field(1, "keep") + encoded_field(2, "stay")
-    assert changed == encoded_field(2, "outside") + encoded_field(1, left) + encoded_field(9, 7)
+    left = encode_field(1, "keep") + encode_field(2, "stay")
+    assert changed == encode_field(2, "outside") + encode_field(1, left) + encode_field(9, 7)
 
 
 def test_what_is_not_changed_keeps_its_bytes() -> None:
     """A writer may give a length more bytes than it needs: the message still goes through as it was."""
-    inner = encoded_field(3, "same")
+    inner = encode_field(3, "same")
     raw = b"\x0a" + bytes([len(inner) | 0x80, 0]) + inner
 
-    assert rewritten(raw, [1, 3], lambda value: value) == raw
+    assert rewrite_fields(raw, [1, 3], lambda value: value) == raw
 
 
 def test_a_number_on_the_way_is_no_message() -> None:
-    with pytest.raises(Malformed, match="not a message"):
-        rewritten(encoded_field(1, 5), [1, 2], lambda _: None)
+    with pytest.raises(MalformedProtobuf, match="not a message"):
+        rewrite_fields(encode_field(1, 5), [1, 2], lambda _: None)
 
 
 def test_time_grows_with_the_size_alone() -> None:
     """With its square, a hundred thousand of the smallest fields would never end."""
-    raw = encoded_field(1, encoded_field(1, 1) * 100_000)
+    raw = encode_field(1, encode_field(1, 1) * 100_000)
 
-    assert rewritten(raw, [1, 1], lambda _: None) == encoded_field(1, b"")
+    assert rewrite_fields(raw, [1, 1], lambda _: None) == encode_field(1, b"")

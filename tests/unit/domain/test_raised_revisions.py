@@ -9,17 +9,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.snapshots.raised_revisions import (
-    LEAST_BUMP,
+from etcd_dr.domain.snapshots.revision_bump import (
+    MIN_BUMP,
     bump_for,
-    is_one_history,
     revisions_between,
     revisions_per_second,
-    written_by,
-    written_in,
+    share_history,
+    written_range,
+    written_ranges,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalogue import moment, snapshot
+from fakes.catalog import moment, snapshot
 
 START = moment("2026-08-20 00:00")
 
@@ -65,7 +65,7 @@ def test_three_recoveries_in_half_an_hour_raise_alike(*, keeps_index: bool) -> N
         cluster.save()
 
     steps = [later - earlier for earlier, later in zip([52, *raised], raised, strict=False)]
-    assert all(LEAST_BUMP <= step < 3 * LEAST_BUMP for step in steps)
+    assert all(MIN_BUMP <= step < 3 * MIN_BUMP for step in steps)
     assert revisions_per_second(cluster.snapshots) is None
 
 
@@ -94,7 +94,7 @@ def test_no_revision_is_issued_twice_however_often_a_cluster_is_recovered(
         else:
             before = cluster.highest_issued
             assert cluster.recover(cluster.snapshots[number % len(cluster.snapshots)]) >= before
-            limit += LEAST_BUMP
+            limit += MIN_BUMP
 
     assert not keeps_index or cluster.highest_issued < limit, "raises multiply"
 
@@ -106,10 +106,10 @@ def test_raise_exceeds_what_was_seen_and_what_may_have_been_written_since() -> N
 
     raised = 1000 + bump_for(1000, snapshots=kept, until=two_hours_later)
 
-    assert raised == 1000 + 3600 * 2000 + 10 * 7200 * 2000 + LEAST_BUMP
+    assert raised == 1000 + 3600 * 2000 + 10 * 7200 * 2000 + MIN_BUMP
     assert 1000 + bump_for(1000, highest_seen=5000, snapshots=kept, until=two_hours_later) == raised
-    assert bump_for(900, highest_seen=901, until=START) == LEAST_BUMP + 1
-    assert bump_for(900, highest_seen=None, until=START) == LEAST_BUMP
+    assert bump_for(900, highest_seen=901, until=START) == MIN_BUMP + 1
+    assert bump_for(900, highest_seen=None, until=START) == MIN_BUMP
 
 
 @pytest.mark.parametrize(
@@ -121,14 +121,14 @@ def test_pace_that_no_two_snapshots_show_follows_from_the_log(entries: int | Non
 
     bump = bump_for(50_000_000, snapshots=[only], until=START + timedelta(hours=10))
 
-    assert bump == 10 * pace * 36_000 + LEAST_BUMP
+    assert bump == 10 * pace * 36_000 + MIN_BUMP
 
 
 def test_revisions_never_run_out() -> None:
     """They are int64. One that was raised near the end by hand, and a clock that is centuries ahead, leave room above."""
     only = snapshot(START, revision=1000, entries=10_000_000)
 
-    assert (1 << 62) < (1 << 61) + bump_for(1 << 61, highest_seen=1 << 62, until=START) < (1 << 62) + 2 * LEAST_BUMP
+    assert (1 << 62) < (1 << 61) + bump_for(1 << 61, highest_seen=1 << 62, until=START) < (1 << 62) + 2 * MIN_BUMP
     assert bump_for(1000, snapshots=[only], until=moment("9999-12-31")) < 1 << 62
     assert (1 << 63) - 10 + bump_for((1 << 63) - 10, until=START) == (1 << 63) - 1
 
@@ -165,14 +165,14 @@ def test_pace_is_the_fastest_between_neighbours() -> None:
 )
 def test_recovery_shows_in_revisions_that_no_log_explains(older: Any, newer: Any, *, is_one: bool) -> None:
     """An hour lies between the two. Without an index a leap counts as written, unless it was compacted and nothing followed."""
-    assert is_one_history(snapshot("2026-08-20 00:00", **older), snapshot("2026-08-20 01:00", **newer)) is is_one
+    assert share_history(snapshot("2026-08-20 00:00", **older), snapshot("2026-08-20 01:00", **newer)) is is_one
 
 
 def test_what_a_recovery_skipped_was_never_written() -> None:
     """Of two logs, and of a member that nothing else explains."""
     logs = [
-        *written_in([snapshot("2026-08-20", revision=52, entries=60)]),
-        *written_in([snapshot("2026-08-21", revision=1_000_080, entries=33)]),
+        *written_ranges([snapshot("2026-08-20", revision=52, entries=60)]),
+        *written_ranges([snapshot("2026-08-21", revision=1_000_080, entries=33)]),
     ]
 
     assert revisions_between(logs, after=52, up_to=1_000_080) is None
@@ -181,5 +181,5 @@ def test_what_a_recovery_skipped_was_never_written() -> None:
     assert revisions_between(logs, after=20, up_to=52) == 32
     assert revisions_between(logs, after=1_000_080, up_to=1_000_100) == 20
     assert revisions_between(logs, after=1_000_080, up_to=52) == 0
-    assert revisions_between([*logs, written_by(2_000_000, entries=None)], after=52, up_to=1_000_080) == 1_000_028
+    assert revisions_between([*logs, written_range(2_000_000, entries=None)], after=52, up_to=1_000_080) == 1_000_028
     assert revisions_between([], after=52, up_to=60) == 8

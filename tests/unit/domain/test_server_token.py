@@ -6,7 +6,7 @@ import hashlib
 
 import pytest
 
-from etcd_dr.domain.watched.files import ServerToken
+from etcd_dr.domain.external_backups.ledger import ServerToken
 
 HASH = "0f" * 32
 PASSWORD = "s3cret:with::colons"
@@ -34,11 +34,11 @@ def name_for(password: str) -> str:
 )
 def test_token_is_told_from_others_as_k3s_reads_it(said: str, needed: str, expected: tuple[bool, bool]) -> None:
     """Whole or the password alone, with the line's end that its file has; one for agents is named as that."""
-    token = ServerToken.judge((name_for("rotated"), name_for(needed)), said)
+    token = ServerToken.check((name_for("rotated"), name_for(needed)), said)
 
     assert (token.fits, token.is_for_agents) == expected
 
 
 def test_without_a_token_nothing_is_said_of_it() -> None:
     """What is needed is known all the same."""
-    assert ServerToken.judge((name_for(PASSWORD),), None) == ServerToken(names=(name_for(PASSWORD),))
+    assert ServerToken.check((name_for(PASSWORD),), None) == ServerToken(names=(name_for(PASSWORD),))

@@ -9,33 +9,33 @@ from typing import Any
 from etcd_dr.domain.operator.requests import (
     UID_LABEL,
     RecordChanges,
-    Request,
     RequestKind,
     RequestPhase,
+    RequestResource,
+    build_snapshot_result,
     plan_records,
-    snapshot_answer,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalogue import catalogue_of
+from fakes.catalog import catalog_of
 from fakes.clock import MORNING
 from fakes.shorthand import changed, written
 from rows import rows
 
 OLD, MIDDLE, NEW, DAMAGED, GONE = written("20T01..20T03 20T03,damaged 19")
-ASKING = Request(RequestKind.SNAPSHOT, "prod", "now", uid="asking", version="1", created_at=MORNING)
+ASKING = RequestResource(RequestKind.SNAPSHOT, "prod", "now", uid="asking", version="1", created_at=MORNING)
 ASKED_FOR, FOUND_DAMAGED = (changed(each, labels={UID_LABEL: ASKING.uid}) for each in (NEW, DAMAGED))
 
 
-def record_of(shown: Snapshot, **other: Any) -> Request:
-    answered = replace(ASKING, phase=RequestPhase.COMPLETED, answer=snapshot_answer(shown, store="main"))
+def record_of(shown: Snapshot, **other: Any) -> RequestResource:
+    answered = replace(ASKING, phase=RequestPhase.COMPLETED, result=build_snapshot_result(shown, store="main"))
     return replace(answered, **{"name": f"prod-{shown.id}", "uid": f"uid-{shown.id}", "is_record": True} | other)
 
 
 SHOWN = [record_of(NEW), record_of(MIDDLE)]
 DONE, TWIN = record_of(NEW, uid=ASKING.uid, is_record=False), record_of(NEW, uid="twin")
 # A record is written in two calls; whoever died between them leaves a shell.
-FRESH = record_of(OLD, answer=None, created_at=MORNING + timedelta(minutes=9, seconds=50))
-STALE = record_of(OLD, answer=None, uid="stale")
+FRESH = record_of(OLD, result=None, created_at=MORNING + timedelta(minutes=9, seconds=50))
+STALE = record_of(OLD, result=None, uid="stale")
 SURPLUS = (record_of(OLD), record_of(GONE))
 
 # The objects that are there, the newest of three snapshots of which two are to be shown, and what changes.
@@ -54,13 +54,13 @@ SITUATIONS = {
 }
 
 
-def planned(seen: list[Request], newest: Snapshot, *, limit: int = 2) -> RecordChanges:
+def planned(seen: list[RequestResource], newest: Snapshot, *, limit: int = 2) -> RecordChanges:
     now = MORNING + timedelta(minutes=10)
-    return plan_records(catalogue_of(OLD, MIDDLE, newest), seen, store="main", limit=limit, now=now)
+    return plan_records(catalog_of(OLD, MIDDLE, newest), seen, store="main", limit=limit, now=now)
 
 
 @rows("seen, newest, changes", SITUATIONS)
-def test_records_follow_the_store(seen: list[Request], newest: Snapshot, changes: dict[str, Any]) -> None:
+def test_records_follow_the_store(seen: list[RequestResource], newest: Snapshot, changes: dict[str, Any]) -> None:
     assert planned(seen, newest) == RecordChanges(**changes)
 
 

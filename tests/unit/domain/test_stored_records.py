@@ -12,7 +12,7 @@ from etcd_dr.domain.records import parse_record
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import ManifestInvalid
-from fakes.catalogue import snapshot
+from fakes.catalog import snapshot
 
 MANIFEST = snapshot("2026-08-20 03:00", revision=33).manifest
 

@@ -8,7 +8,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.text import age, count, duration, moment, one_line, plain, rate, size
+from etcd_dr.domain.text import (
+    collapse_whitespace,
+    escape_unprintable,
+    format_age,
+    format_count,
+    format_duration,
+    format_rate,
+    format_size,
+    format_timestamp,
+)
 
 NOW = datetime(2026, 8, 20, 3, 0, tzinfo=UTC)
 
@@ -18,46 +27,54 @@ def test_sizes_are_decimal_with_two_digits() -> None:
     small = {0: "0 B", 999: "999 B", 1000: "1.0 kB", 9949: "9.9 kB", 9999: "10 kB", 753_696: "754 kB"}
     texts = small | {999_600: "1.0 MB", 1_310_000_000: "1.3 GB", 5 * 10**18: "5000 PB"}
 
-    assert {each: size(each) for each in texts} == texts
+    assert {each: format_size(each) for each in texts} == texts
 
 
 def test_durations_have_two_units_at_most() -> None:
     texts = {0: "0.0s", 0.44: "0.4s", 12: "12s", 200: "3m 20s", 3600: "1h", 14700: "4h 5m", 792000: "9d 4h"}
 
-    assert {each: duration(timedelta(seconds=each)) for each in texts} == texts
-    assert duration(timedelta(seconds=-5)) == "-5.0s"
+    assert {each: format_duration(timedelta(seconds=each)) for each in texts} == texts
+    assert format_duration(timedelta(seconds=-5)) == "-5.0s"
 
 
 def test_ages_have_one_unit() -> None:
     """A unit is used once it is filled twice, so that an age is never off by half."""
     texts = {0: "0s", 119: "119s", 120: "2m", 7199: "119m", 7200: "2h", 172_800: "2d", -0.5: "0s", -600: "in 10m"}
 
-    assert {each: age(NOW - timedelta(seconds=each), now=NOW) for each in texts} == texts
+    assert {each: format_age(NOW - timedelta(seconds=each), now=NOW) for each in texts} == texts
 
 
 def test_moments_rates_and_counts() -> None:
     """Moments are UTC whatever zone they come in; bytes divided by next to nothing are no rate."""
-    assert moment(datetime.fromisoformat("2026-08-20T05:00:00+02:00")) == "2026-08-20 03:00:00 UTC"
-    assert (rate(1_000_000, 0.0), rate(158_000_000, 1.0)) == ("", "158 MB/s")
-    assert (count(1, "member"), count(3, "member"), count(2, "copy", "copies")) == ("1 member", "3 members", "2 copies")
+    assert format_timestamp(datetime.fromisoformat("2026-08-20T05:00:00+02:00")) == "2026-08-20 03:00:00 UTC"
+    assert (format_rate(1_000_000, 0.0), format_rate(158_000_000, 1.0)) == ("", "158 MB/s")
+    assert (format_count(1, "member"), format_count(3, "member"), format_count(2, "copy", "copies")) == (
+        "1 member",
+        "3 members",
+        "2 copies",
+    )
 
 
 @pytest.mark.parametrize("hostile", ["\x1b[2J", "\r", "\n", "\x07", "\u202e", "\x9b31m", "\t", "\udcff"])
 def test_terminal_sequences_are_shown_and_never_sent(hostile: str) -> None:
     """A name from a bucket cannot rewrite what a person reads."""
-    assert plain(f"a{hostile}b").isprintable()
-    assert plain(f"a{hostile}b").startswith("a\\")
+    assert escape_unprintable(f"a{hostile}b").isprintable()
+    assert escape_unprintable(f"a{hostile}b").startswith("a\\")
 
 
 @given(st.text())
 def test_any_text_becomes_printable(text: str) -> None:
-    assert plain(text).isprintable()
-    assert plain(plain(text)) == plain(text)
+    assert escape_unprintable(text).isprintable()
+    assert escape_unprintable(escape_unprintable(text)) == escape_unprintable(text)
 
 
 def test_what_a_node_says_in_several_lines_reads_as_one() -> None:
     """Also where a program wrote the breaks as escapes, into JSON or between quotes."""
-    assert one_line("1 error occurred:\n\t* deadline exceeded\n\n") == "1 error occurred: * deadline exceeded"
-    assert one_line(r'{"err":"1 error occurred:\n\t* timeout"}') == '{"err":"1 error occurred: * timeout"}'
-    assert one_line(r"(log \"{\\\"err\\\":\\\"a:\\\\n\\\\tb\\\"}\")") == r"(log \"{\\\"err\\\":\\\"a: b\\\"}\")"
-    assert (one_line(r"var-lib\x2detcd.mount"), one_line("")) == (r"var-lib\x2detcd.mount", "")
+    assert (
+        collapse_whitespace("1 error occurred:\n\t* deadline exceeded\n\n") == "1 error occurred: * deadline exceeded"
+    )
+    assert collapse_whitespace(r'{"err":"1 error occurred:\n\t* timeout"}') == '{"err":"1 error occurred: * timeout"}'
+    assert (
+        collapse_whitespace(r"(log \"{\\\"err\\\":\\\"a:\\\\n\\\\tb\\\"}\")") == r"(log \"{\\\"err\\\":\\\"a: b\\\"}\")"
+    )
+    assert (collapse_whitespace(r"var-lib\x2detcd.mount"), collapse_whitespace("")) == (r"var-lib\x2detcd.mount", "")

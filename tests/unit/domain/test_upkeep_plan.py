@@ -4,20 +4,25 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.defragmentation import UpkeepRecord
-from etcd_dr.domain.health.cluster_check import ClusterRound
-from etcd_dr.domain.upkeep.plan import PlannedMember, UpkeepPlan, plan_upkeep, short_liveness_probe
+from etcd_dr.domain.defragmentation import MaintenanceRecord
+from etcd_dr.domain.health.cluster_check import ClusterCheck
+from etcd_dr.domain.maintenance.plan import (
+    DefragmentationPlan,
+    PlannedDefragmentation,
+    liveness_probe_blocker,
+    plan_defragmentation,
+)
 from fakes.health_round import Members
 
 MIB = 1 << 20
 
 
-def plan_for(*, file_mib: int, used_mib: int, quota_mib: int, has_alarm: bool = False) -> UpkeepPlan:
+def plan_for(*, file_mib: int, used_mib: int, quota_mib: int, has_alarm: bool = False) -> DefragmentationPlan:
     members = Members()
     members.size("m2", file_mib, used=used_mib, quota=quota_mib)
     if has_alarm:
         members.alarm("NOSPACE", "m2")
-    return plan_upkeep(ClusterRound(members.seen), UpkeepRecord(), when_needed=True)
+    return plan_defragmentation(ClusterCheck(members.seen), MaintenanceRecord(), when_needed=True)
 
 
 @pytest.mark.parametrize(
@@ -55,8 +60,8 @@ def test_alarm_advice_starts_with_compaction_if_the_file_stays_full(used_mib: in
 def test_probe_must_outlast_copying_the_bytes_in_use(
     used_mib: int, liveness_seconds: int | None, is_obstacle: bool
 ) -> None:
-    member = PlannedMember("m1", 1, "https://m1:2379", False, 8000 * MIB, used_mib * MIB)
+    member = PlannedDefragmentation("m1", 1, "https://m1:2379", False, 8000 * MIB, used_mib * MIB)
 
-    obstacle = short_liveness_probe(member, liveness_seconds=liveness_seconds)
+    obstacle = liveness_probe_blocker(member, liveness_seconds=liveness_seconds)
 
     assert (obstacle is not None) is is_obstacle

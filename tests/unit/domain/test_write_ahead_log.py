@@ -10,14 +10,14 @@ from crc32c import crc32c
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.wal_requests import Compare, Delete, read_request
+from etcd_dr.domain.wal_requests import WalCompare, WalDelete, parse_wal_request
 from etcd_dr.domain.write_ahead_log import (
-    HEAD_BYTES,
+    WAL_HEAD_BYTES,
     WalIdentity,
     WalUnreadable,
     has_wal_entries,
     is_first_wal,
-    read_log_file,
+    parse_wal_file,
     read_wal_identity,
 )
 from fakes.member_log import MemberLogFile, Request, condition, delete, framed, number, put, text, txn
@@ -39,7 +39,9 @@ def head(member: int = MEMBER, cluster: int = CLUSTER, *, seed: int = 0, spoil: 
 @given(st.integers(1, 2**64 - 1), st.integers(1, 2**64 - 1), st.sampled_from([0, 0xDEADBEEF]))
 def test_ids_of_any_size_are_read_from_every_file(member: int, cluster: int, seed: int) -> None:
     """A file that follows another one begins with the checksum that it carries on."""
-    assert read_wal_identity(head(member, cluster, seed=seed).ljust(HEAD_BYTES, b"\0")) == WalIdentity(member, cluster)
+    assert read_wal_identity(head(member, cluster, seed=seed).ljust(WAL_HEAD_BYTES, b"\0")) == WalIdentity(
+        member, cluster
+    )
 
 
 @given(st.binary(max_size=200))
@@ -85,7 +87,7 @@ BEHIND_THE_HEAD = {
 @rows("behind", BEHIND_THE_HEAD)
 def test_log_is_unused_only_where_that_is_certain(behind: bytes) -> None:
     """An entry may be a write that was confirmed."""
-    whole = (head() + behind).ljust(HEAD_BYTES, b"\0")
+    whole = (head() + behind).ljust(WAL_HEAD_BYTES, b"\0")
 
     assert (read_wal_identity(whole), has_wal_entries(whole)) == (WalIdentity(MEMBER, CLUSTER), bool(behind))
 
@@ -95,8 +97,8 @@ def read(request: Request | bytes) -> tuple[Any, bytes]:
     log = MemberLogFile()
     (log.entry if isinstance(request, bytes) else log.add)(request)
     raw = log.sealed()
-    _, begin, end = read_log_file(raw).entries[0]
-    return read_request(raw, begin, end, base=0), raw
+    _, begin, end = parse_wal_file(raw).entries[0]
+    return parse_wal_request(raw, begin, end, base=0), raw
 
 
 GET, SEEN, OTHER = (3, text(1, KEY)), condition(KEY, 70_000), b"/registry/pods/shop/b"
@@ -112,7 +114,7 @@ def test_update_is_read_alike_in_every_form(size: int) -> None:
         [written] = step.then
         assert raw[written.place : written.place + written.size_bytes] == value
         assert (written.key, written.digest, written.lease) == (KEY, hash(value), 0)
-        assert (step.conditions, step.otherwise) == ((Compare(KEY, 2, 0, 70_000, is_range=False),), ())
+        assert (step.conditions, step.otherwise) == ((WalCompare(KEY, 2, 0, 70_000, is_range=False),), ())
 
 
 def test_no_step_of_a_transaction_is_missed() -> None:
@@ -133,7 +135,7 @@ def test_only_writes_count() -> None:
     old = number(1, 5) + text(2, b"PUT") + text(3, b"/0/members/1/attributes") + text(4, b'{"name":"m1"}')
 
     assert [read(each)[0] for each in (GET, txn([SEEN], [GET]), old)] == [None] * 3
-    assert read(delete(KEY, b"\0"))[0] == Delete(KEY, b"\0")
+    assert read(delete(KEY, b"\0"))[0] == WalDelete(KEY, b"\0")
 
 
 def test_log_ends_before_a_torn_record() -> None:
@@ -143,7 +145,7 @@ def test_log_ends_before_a_torn_record() -> None:
     whole = len(log.data)
     log.add(put(KEY, b"2" * 100))
 
-    found = read_log_file(bytes(log.data[: whole + 60]))
+    found = parse_wal_file(bytes(log.data[: whole + 60]))
 
     assert len(found.entries) == 1
     assert found.problem

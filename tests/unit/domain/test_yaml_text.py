@@ -8,7 +8,7 @@ from collections.abc import Iterator
 import pytest
 import yaml
 
-from etcd_dr.domain.yaml_text import yaml_text
+from etcd_dr.domain.yaml_text import dump_yaml
 
 WORDS = (
     *("y", "n", "Y", "No", "on", "OFF", "true", "Null", "~", "", "=", "<<", "0", "017", "0o17", "0x1F", "0b11", "0b-1", "1_000"),
@@ -35,19 +35,19 @@ def test_every_text_comes_back_to_the_byte() -> None:
     texts = list(nasty_texts())
     document = {"values": texts, "keys": {text: {"in": [[text]]} for text in texts}}
 
-    assert yaml.safe_load(yaml_text(document)) == document
+    assert yaml.safe_load(dump_yaml(document)) == document
 
 
 @pytest.mark.parametrize("word", WORDS)
 def test_word_that_some_reader_takes_for_another_thing_is_quoted(word: str) -> None:
     """Also as a key."""
-    assert yaml_text({"a": word}) == f"a: '{word}'\n"
-    assert f"'{word}'" in yaml_text({word: 1})
+    assert dump_yaml({"a": word}) == f"a: '{word}'\n"
+    assert f"'{word}'" in dump_yaml({word: 1})
 
 
 def test_text_of_several_lines_stays_readable() -> None:
     """With tabs, spaces at the end of a line, and no last newline; and what is no number needs no quotes."""
-    assert yaml_text({"a": "x\n\ty \n", "b": " x\ny", "c": "10.0.0.1", "d": "1.2.3-rc1"}) == (
+    assert dump_yaml({"a": "x\n\ty \n", "b": " x\ny", "c": "10.0.0.1", "d": "1.2.3-rc1"}) == (
         "a: |\n  x\n  \ty \nb: |2-\n   x\n  y\nc: 10.0.0.1\nd: 1.2.3-rc1\n"
     )
 
@@ -56,4 +56,4 @@ def test_long_lines_and_repeated_parts_are_written_out() -> None:
     """Without folds and anchors."""
     shared = {"text": "word " * 500 + "end"}
 
-    assert yaml_text({"a": shared, "b": shared}).count("\n") == 4
+    assert dump_yaml({"a": shared, "b": shared}).count("\n") == 4

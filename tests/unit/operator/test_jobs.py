@@ -17,7 +17,7 @@ from apscheduler.triggers.date import DateTrigger
 
 from etcd_dr.adapters.context import EventLog
 from etcd_dr.operator.logs import library_logs_as_events
-from etcd_dr.operator.scheduler import JobScheduler, SteadyTrigger
+from etcd_dr.operator.scheduler import JobScheduler, StaggeredTrigger
 from fakes.clock import MORNING, FakeClock
 from fakes.events import RecordingEvents
 from fakes.until import until
@@ -92,7 +92,7 @@ def test_neither_a_pause_between_two_readings_nor_a_far_job_misleads_it(
     scheduler: JobScheduler, clock: AdjustedClock, events: RecordingEvents
 ) -> None:
     """A suspended machine has lost its time on both clocks. One that is set back just after a look costs seconds."""
-    scheduler.add_job(print, SteadyTrigger(timedelta(days=300), name="prod/health"))
+    scheduler.add_job(print, StaggeredTrigger(timedelta(days=300), name="prod/health"))
     scheduler.start()
     scheduler.add_job(print, DateTrigger(MORNING + timedelta(days=1)))
     clock.while_read = lambda: clock.advance(5000)

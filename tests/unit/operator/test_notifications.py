@@ -5,10 +5,10 @@ from __future__ import annotations
 import threading
 from datetime import timedelta
 
-from etcd_dr.domain.operator.notifications import Preferences
+from etcd_dr.domain.operator.notifications import ReceiverPreferences
 from etcd_dr.errors import Failure, FileUnreadable, NotificationFailed
 from etcd_dr.operator.metrics import OperatorMetrics
-from etcd_dr.operator.notifications import NotificationSender, Outbox, Receiver, may_notify
+from etcd_dr.operator.notifications import NotificationReceiver, NotificationSender, Outbox, may_notify
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.operator import LeadershipMode, LeadershipStatus
 from fakes.conditions import message
@@ -18,7 +18,7 @@ from fakes.until import until
 from scenarios.world import World
 
 FAILING = {"failures": 2, "last_failure": Failure("store.denied", "the key is expired", "Renew it.")}
-AT_ONCE = Preferences(settle=timedelta(0))
+AT_ONCE = ReceiverPreferences(settle=timedelta(0))
 
 
 class SenderWorld(World):
@@ -31,10 +31,12 @@ class SenderWorld(World):
         self.board = StatusBoard([ClusterState("prod", "main"), ClusterState("stage", "main")])
         self.metrics = OperatorMetrics(self.board, leadership=FakeLeadership(), clock=self.clock)
 
-    def sender(self, notifiers: list[FakeNotifier] | None = None, wishes: Preferences = AT_ONCE) -> NotificationSender:
+    def sender(
+        self, notifiers: list[FakeNotifier] | None = None, wishes: ReceiverPreferences = AT_ONCE
+    ) -> NotificationSender:
         told = [self.notifier] if notifiers is None else notifiers
         return NotificationSender(
-            [Receiver(each, wishes, "https://example.com/runbooks/") for each in told],
+            [NotificationReceiver(each, wishes, "https://example.com/runbooks/") for each in told],
             board=self.board,
             metrics=self.metrics,
             context=self.context,
@@ -42,7 +44,7 @@ class SenderWorld(World):
         )
 
     def outbox(self) -> Outbox:
-        return Outbox(self.notifier, metrics=self.metrics, events=self.events, ends_within=60)
+        return Outbox(self.notifier, metrics=self.metrics, events=self.events, stop_timeout=60)
 
     def told(self, event: str) -> list[tuple[object, ...]]:
         return [(each.level, each.fields["error_code"], each.fields["receiver"]) for each in self.events.of(event)]
@@ -91,22 +93,22 @@ def test_only_the_leader_speaks_and_once_and_whoever_takes_over_says_it_once_mor
         world.board.update(cluster, **FAILING)
 
     for world.speaks_of, count in (({"prod"}, 1), ({"prod"}, 1), (set(), 1), ({"prod"}, 2)):
-        sender.look()
+        sender.evaluate()
         world.clock.advance(30)
 
         assert [notification.cluster for notification in sent] == ["prod"] * count
 
 
 def test_sender_is_woken_only_by_what_matters_and_looks_again_when_it_has_settled(world: SenderWorld) -> None:
-    sender = world.sender(wishes=Preferences(settle=timedelta(minutes=5)))
+    sender = world.sender(wishes=ReceiverPreferences(settle=timedelta(minutes=5)))
     world.board.on_change(sender.on_change)
 
-    world.board.update("prod", round_begun_at=1.0)
-    assert not sender._loop.woken.is_set()
+    world.board.update("prod", health_check_started_at=1.0)
+    assert not sender._loop.wake_event.is_set()
     world.board.update("prod", **FAILING)
 
-    assert sender._loop.woken.is_set()
-    assert sender.look() == world.clock.now() + timedelta(minutes=5)
+    assert sender._loop.wake_event.is_set()
+    assert sender.evaluate() == world.clock.now() + timedelta(minutes=5)
 
 
 def test_who_leads_speaks_and_everybody_on_the_night_on_which_the_api_is_gone() -> None:
@@ -171,7 +173,7 @@ def test_receivers_that_hang_hold_a_stop_up_for_two_seconds_together(world: Send
     hanging = [FakeNotifier(f"r{number}") for number in range(4)]
     for each in hanging:
         each.deliver = lambda _: (begun.release(), released.wait())
-    receivers = [Receiver(each, AT_ONCE) for each in hanging]
+    receivers = [NotificationReceiver(each, AT_ONCE) for each in hanging]
     sender = NotificationSender(receivers, board=world.board, metrics=world.metrics, context=world.context)
     sender.start()
     world.board.update("prod", **FAILING)
@@ -180,7 +182,7 @@ def test_receivers_that_hang_hold_a_stop_up_for_two_seconds_together(world: Send
     sender.stop()  # returns though they never do
 
     released.set()
-    assert [outbox._ends_within for outbox in sender._outboxes.values()] == [0.5] * 4
+    assert [outbox._stop_timeout for outbox in sender._outboxes.values()] == [0.5] * 4
 
 
 def test_without_receivers_nothing_runs(world: SenderWorld) -> None:

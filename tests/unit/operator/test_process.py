@@ -16,7 +16,7 @@ from prometheus_client import CollectorRegistry, Gauge
 from etcd_dr.config.load import parse_config
 from etcd_dr.config.model import Config
 from etcd_dr.errors import ConfigError, Failure
-from etcd_dr.operator.http_server import HealthAnswer, HttpServer, bind, build_app
+from etcd_dr.operator.http_server import HttpProbeResponse, HttpServer, bind, build_app
 from etcd_dr.operator.process import OperatorProcess
 from etcd_dr.web.site import StatusPage
 from fakes.context import fake_context
@@ -69,11 +69,11 @@ def test_without_a_way_to_the_nodes_there_is_no_such_job(process: OperatorProces
 def test_cluster_of_which_no_member_answers_waits_in_a_pool_of_its_own(process: OperatorProcess) -> None:
     """Fifty clusters share two snapshot workers; eight that hang would hold them for most of a minute."""
     looks = []
-    process.controllers["prod"].look_at_schedule = lambda: looks.append(pools(process))
+    process.controllers["prod"].check_schedule = lambda: looks.append(pools(process))
 
     for members in (("m1", "m2"), ("m1", "m2", "m3")):
         process.board.update("prod", report=health_report(silent(healthy(), *members), cluster="prod"))
-        process._look_in_turn("prod")
+        process._dispatch_check("prod")
 
     assert (looks, pools(process)) == ([{}], {"prod/silent": "silent"})
 
@@ -81,7 +81,7 @@ def test_cluster_of_which_no_member_answers_waits_in_a_pool_of_its_own(process: 
 def test_what_waits_in_a_queue_is_not_begun_after_a_stop(process: OperatorProcess) -> None:
     """A pool that is shut down would still do all of it, for longer than the grace."""
     done: list[str] = []
-    process._add(lambda: done.append("before"), None, job="one", pool="reading")
+    process._add_job(lambda: done.append("before"), None, job="one", pool="reading")
     [job] = process._scheduler.get_jobs()
     job.func()
 
@@ -96,10 +96,10 @@ def test_look_that_a_look_asks_for_is_made_and_without_its_scheduler_it_is_not_h
 ) -> None:
     """APScheduler would drop the look: the job of that name is not over yet."""
     was_made, wishes = Event(), [process._context.clock.now()]
-    process.controllers["prod"].look_at_schedule = lambda: wishes.pop() if wishes else was_made.set()
+    process.controllers["prod"].check_schedule = lambda: wishes.pop() if wishes else was_made.set()
     process._scheduler.start()
 
-    process._look_again("prod", process._context.clock.now())
+    process._schedule_check("prod", process._context.clock.now())
 
     assert was_made.wait(60)
     assert process.healthz().ok
@@ -117,7 +117,7 @@ def test_pod_that_cannot_read_its_certificates_does_not_become_ready(process: Op
 
     answers = []
     for report in (None, barred, down, barred):
-        process.board.update("prod", report=report, store_was_asked=True)
+        process.board.update("prod", report=report, store_read_attempted=True)
         answers.append(process.readyz().ok)
     process._scheduler.stop()
 
@@ -138,7 +138,10 @@ def test_error_at_a_stop_leaves_no_job_running_and_is_no_clean_end(
 def test_port_has_metrics_and_probes_with_their_reasons_and_nothing_else() -> None:
     registry = CollectorRegistry()
     Gauge("etcd_dr_example", "An example", registry=registry).set(3)
-    well, unready = HealthAnswer(True, ("scheduler: running",)), HealthAnswer(False, ("prod: not checked yet",))
+    well, unready = (
+        HttpProbeResponse(True, ("scheduler: running",)),
+        HttpProbeResponse(False, ("prod: not checked yet",)),
+    )
     server = HttpServer(
         build_app(registry=registry, healthz=lambda: well, readyz=lambda: unready, storez=lambda: well), "127.0.0.1:0"
     )
@@ -196,7 +199,7 @@ def test_jobs_do_not_look_up_the_local_time_zone(process: OperatorProcess, monke
     process.board.update("prod", report=health_report(silent(healthy(), "m1", "m2", "m3"), cluster="prod"))
 
     process._resume_after_repair("prod")
-    process._look_in_turn("prod")
+    process._dispatch_check("prod")
 
     assert pools(process).keys() == {"prod/again", "prod/catalogue-again", "prod/silent"}
 
@@ -216,7 +219,7 @@ def test_one_misconfigured_store_keeps_a_pod_with_several_clusters_unready(tmp_p
 
     with OperatorProcess(config, fake_context(), open_page=StatusPage) as process:
         for cluster in ("prod", "stage"):
-            process.board.update(cluster, report=health_report(healthy(), cluster=cluster), store_was_asked=True)
+            process.board.update(cluster, report=health_report(healthy(), cluster=cluster), store_read_attempted=True)
         process._scheduler.start()
         stores, readiness = process.storez(), process.readyz()
         process._scheduler.stop()

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_dr.adapters.codec.age import parse_recipients
-from etcd_dr.config.cluster import ClusterSection, RetentionSection, ScheduleSection, check_cron
+from etcd_dr.config.cluster import ClusterSection, RetentionSection, ScheduleSection, normalize_cron
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.config.durations import parse_duration, parse_long_duration
 from etcd_dr.config.model import NotificationSection, PageSection, ProxySection
@@ -53,7 +53,7 @@ _FIELD = st.lists(_TERM, min_size=1, max_size=3).map(",".join)
 def test_every_schedule_that_the_program_reads_is_let_through(at: int, field: str) -> None:
     text = " ".join(field if place == at else "*" for place in range(5))
 
-    assert _lets_through("cron", text) or not _reads(check_cron, text)
+    assert _lets_through("cron", text) or not _reads(normalize_cron, text)
 
 
 def test_durations_are_told_as_the_program_does() -> None:
@@ -71,7 +71,7 @@ def test_day_that_never_comes_is_told_as_the_program_does() -> None:
     """Where a weekday is named too, either of them is enough."""
     for day, months, weekday in product(range(29, 32), ["2", "feb,04", "SEP", "04,12"], "*?1"):
         text = f"0 3 {day} {months} {weekday}"
-        assert _lets_through("cron", text) is _reads(check_cron, text), text
+        assert _lets_through("cron", text) is _reads(normalize_cron, text), text
 
 
 @pytest.mark.parametrize(

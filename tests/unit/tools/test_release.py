@@ -11,9 +11,9 @@ from pathlib import Path
 import pytest
 import zstandard
 
-from tools.bill_of_materials import modules_of, write_bill
-from tools.process import NotServed, run
-from tools.release import Release, lay_out, read_release, sign
+from tools.bill_of_materials import parse_go_modules, write_sbom
+from tools.process import ToolError, run
+from tools.release import Release, build_release, read_release, sign
 
 RELEASE = Release(version="1.2.3", commit="c0ffee", committed_at=1_700_000_000, registry="registry.example/backup")
 
@@ -52,7 +52,7 @@ def test_what_is_not_committed_is_refused(checkout: Path) -> None:
     """Nobody could tell later what was released."""
     (checkout / "forgotten.py").touch()
 
-    with pytest.raises(NotServed, match=r"forgotten\.py"):
+    with pytest.raises(ToolError, match=r"forgotten\.py"):
         read_release(checkout, registry="r")
 
 
@@ -61,7 +61,7 @@ def test_versions_that_differ_are_refused(checkout: Path) -> None:
     (checkout / "deploy" / "Dockerfile").write_text("ARG VERSION=1.2.4\n")
     _commit(checkout, "second")
 
-    with pytest.raises(NotServed, match=r"the image has 1\.2\.4"):
+    with pytest.raises(ToolError, match=r"the image has 1\.2\.4"):
         read_release(checkout, registry="r")
 
 
@@ -72,7 +72,7 @@ def test_version_that_was_released_is_not_made_of_another_commit(checkout: Path)
     (checkout / "later.py").touch()
     _commit(checkout, "second")
 
-    with pytest.raises(NotServed, match="already released"):
+    with pytest.raises(ToolError, match="already released"):
         read_release(checkout, registry="r")
 
 
@@ -84,17 +84,17 @@ def test_files_come_together_and_are_never_replaced(tmp_path: Path) -> None:
     """A part that fails leaves nothing behind, and a release that is there already stays."""
 
     def fail(_: Release, __: Path) -> None:
-        raise NotServed("no compiler")
+        raise ToolError("no compiler")
 
     dist, scratch = tmp_path / "dist", tmp_path / "scratch"
-    with pytest.raises(NotServed, match="no compiler"):
-        lay_out(RELEASE, dist, scratch=scratch, parts=(_pretend_image, fail))
+    with pytest.raises(ToolError, match="no compiler"):
+        build_release(RELEASE, dist, scratch=scratch, steps=(_pretend_image, fail))
     assert not dist.exists()
 
-    lay_out(RELEASE, dist, scratch=scratch, parts=(_pretend_image,))
+    build_release(RELEASE, dist, scratch=scratch, steps=(_pretend_image,))
     (dist / "SHA256SUMS").write_text("kept")
-    with pytest.raises(NotServed, match="is not empty"):
-        lay_out(RELEASE, dist, scratch=scratch, parts=(_pretend_image,))
+    with pytest.raises(ToolError, match="is not empty"):
+        build_release(RELEASE, dist, scratch=scratch, steps=(_pretend_image,))
 
     assert (dist / "SHA256SUMS").read_text() == "kept"
     assert "docker://registry.example/backup/etcd-dr:1.2.3" in (dist / "publish.sh").read_text()
@@ -104,7 +104,7 @@ def test_users_check_sums_and_signature_with_stock_programs(tmp_path: Path) -> N
     """The commands of docs/releasing.md pass, and fail once a file was changed."""
     key, dist = tmp_path / "key", tmp_path / "dist"
     run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key)
-    lay_out(RELEASE, dist, scratch=tmp_path / "scratch", parts=(_pretend_image,))
+    build_release(RELEASE, dist, scratch=tmp_path / "scratch", steps=(_pretend_image,))
 
     (dist / "allowed_signers").write_text(sign(dist, key) + "\n")
 
@@ -124,7 +124,7 @@ def test_bill_of_materials_names_what_the_archive_holds(tmp_path: Path) -> None:
         archive.addfile(member, io.BytesIO(metadata))
 
     for name in ("bill", "again"):
-        write_bill(
+        write_sbom(
             tmp_path / "a.tar.zst", tmp_path / name, version="1.2.3", commit="c0ffee", committed_at=1_700_000_000
         )
 
@@ -147,7 +147,7 @@ def test_program_of_go_is_known_by_its_modules() -> None:
 \tbuild\tCGO_ENABLED=0
 """
 
-    assert modules_of(listed) == {
+    assert parse_go_modules(listed) == {
         "go.etcd.io/etcd/etcdutl/v3": "v3.6.17",
         "example.com/net": "v0.2.0",
         "stdlib": "1.26.8",

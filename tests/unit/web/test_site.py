@@ -13,20 +13,20 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.changes.recording import Gap, RecordingState
+from etcd_dr.domain.changes.recording import RecordingGap, RecordingState
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.report import MemberHealth, MemberRole
-from etcd_dr.domain.members.observation import Answer
-from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
-from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState
-from etcd_dr.domain.snapshots.catalogue import Catalogue, RecoveredSnapshot
-from etcd_dr.domain.snapshots.proof import ProofResult
+from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.objects.inventory import NamespaceLoss, SnapshotObjects
+from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
+from etcd_dr.domain.snapshots.catalog import Catalog, RecoveredSnapshot
+from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.domain.usage import StoredUsage
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.operator.status import ClusterState, StatusBoard
 from etcd_dr.ports.operator import LeadershipMode, LeadershipStatus
-from fakes.catalogue import catalogue_of, snapshot
+from fakes.catalog import catalog_of, snapshot
 from fakes.leadership import FakeLeadership
 from fakes.observations import healthy, silent
 from fakes.page_client import PageClient, served
@@ -97,12 +97,12 @@ def test_what_fills_etcd_comes_from_the_manifest_and_its_names_from_memory(clien
     kinds = StoredUsage(rows=("7 9000 2 1000 /registry/pods/",), etcd_prefixes=("/registry",), has_names=False)
     names = StoredUsage(rows=(f"7 9000 2 1000 /{HOSTILE}/",))
     older = snapshot(NOW - HOUR)
-    newer = catalogue_of(older.with_records(manifest=older.manifest.replace(usage=kinds)))
+    newer = catalog_of(older.with_records(manifest=older.manifest.replace(usage=kinds)))
     counted = SnapshotObjects(str(older.id), older.taken_at, {}, usage=names.table)
 
-    assert "usage was not recorded for this snapshot" in page_with(client, catalogue=catalogue_of(older), objects=None)
+    assert "usage was not recorded for this snapshot" in page_with(client, catalog=catalog_of(older), objects=None)
     assert document(client, "prod")["usage"] is None
-    page = text_of(page_with(client, catalogue=newer, objects=replace(counted, snapshot_id="another")))
+    page = text_of(page_with(client, catalog=newer, objects=replace(counted, snapshot_id="another")))
     assert "pods (all) 7 9.0 kB 2 1.0 kB 100 %" in page
     assert "snapshot.names_in_clear" in page
     page = page_with(client, objects=counted)
@@ -192,7 +192,7 @@ def test_hostile_names_are_harmless(client: PageClient) -> None:
     """Names of a bucket or a member are text on the page, and control characters are seen as what they are."""
     report, failure = report_of(healthy(3), "prod"), Failure(HOSTILE, HOSTILE, hint(HOSTILE, ShellCommand(HOSTILE)))
     member = MemberHealth(
-        HOSTILE, role=MemberRole.VOTER, answers=False, failure=HOSTILE, version=HOSTILE, alarms=(HOSTILE,)
+        HOSTILE, role=MemberRole.VOTER, is_reachable=False, failure=HOSTILE, version=HOSTILE, alarms=(HOSTILE,)
     )
     finding = Finding(
         HOSTILE,
@@ -203,20 +203,22 @@ def test_hostile_names_are_harmless(client: PageClient) -> None:
     )
     quorum = replace(report.quorum, reason=HOSTILE, would_tell=HOSTILE)
     damaged = snapshot("2026-08-20 03:00", state="damaged", cluster=HOSTILE)
-    proofs = tuple(p.replace(detail=HOSTILE, result=ProofResult.FAILED) for p in damaged.proofs)
+    proofs = tuple(p.replace(detail=HOSTILE, result=VerificationResult.FAILED) for p in damaged.verifications)
 
     page = page_with(
         client,
         store=HOSTILE,
         report=replace(report, members=(member,), findings=(finding,), quorum=quorum),
-        catalogue=catalogue_of(damaged.with_records(proofs=proofs)),
+        catalog=catalog_of(damaged.with_records(verifications=proofs)),
         store_failure=failure,
         failures=1,
         last_failure=failure,
         changes=None,
-        recording=RecordingState(failure=failure, gap=Gap(NOW - HOUR, None, HOSTILE)),
-        objects=objects(Vanished(HOSTILE, ((HOSTILE, 1),)), Vanished("shop; id", (("Secret", 1),))),
-        recovery=Answer(WatchedRecovery(HOSTILE, WatchedState.FAILED, NOW, by=HOSTILE, step=HOSTILE, detail=HOSTILE)),
+        recording=RecordingState(failure=failure, gap=RecordingGap(NOW - HOUR, None, HOSTILE)),
+        objects=objects(NamespaceLoss(HOSTILE, ((HOSTILE, 1),)), NamespaceLoss("shop; id", (("Secret", 1),))),
+        recovery=ProbeResult(
+            MonitoredRecovery(HOSTILE, MonitoredRecoveryState.FAILED, NOW, by=HOSTILE, step=HOSTILE, detail=HOSTILE)
+        ),
     )
 
     assert ("alert(1)" in page, "\\u202e" in page) == (True, True)
@@ -231,9 +233,11 @@ def test_hostile_names_are_harmless(client: PageClient) -> None:
 def test_recovery_that_failed_is_told_with_the_ways_on_and_back(client: PageClient) -> None:
     """On the page of the cluster, on the overview, and in JSON; without one there is no line."""
     assert 'id="recovery"' not in page_with(client)
-    failed = WatchedRecovery("r1", WatchedState.FAILED, NOW, by="alice@home", step="start-m2", detail="it exited")
+    failed = MonitoredRecovery(
+        "r1", MonitoredRecoveryState.FAILED, NOW, by="alice@home", step="start-m2", detail="it exited"
+    )
 
-    told, said = text_of(page_with(client, recovery=Answer(failed))), document(client, "prod")["recovery"]
+    told, said = text_of(page_with(client, recovery=ProbeResult(failed))), document(client, "prod")["recovery"]
 
     assert all(
         each in told for each in ("start-m2", "it exited", "etcd-dr recover resume r1", "etcd-dr recover abort r1")
@@ -245,9 +249,9 @@ def test_recovery_that_failed_is_told_with_the_ways_on_and_back(client: PageClie
 def test_recovery_is_told_where_drills_are() -> None:
     """Nobody who has just recovered a cluster wants to read that nothing was ever restored."""
     taken = snapshot(NOW - 2 * HOUR)
-    catalogue = Catalogue("prod", (taken,), recovered=RecoveredSnapshot(taken.manifest.id, NOW - HOUR))
+    catalog = Catalog("prod", (taken,), recovered=RecoveredSnapshot(taken.manifest.id, NOW - HOUR))
 
-    with served(StatusBoard([ClusterState("prod", "s3://b/", catalogue=catalogue, catalogue_read_at=NOW)])) as client:
+    with served(StatusBoard([ClusterState("prod", "s3://b/", catalog=catalog, catalog_read_at=NOW)])) as client:
         page = page_with(client)
 
     assert f"The cluster was recovered from {taken.manifest.id} 60m ago" in text_of(page)
@@ -259,7 +263,7 @@ def test_snapshot_of_a_time_still_to_come_has_no_age(client: PageClient) -> None
     *others, newest = kept().snapshots
     later = newest.with_records(manifest=newest.manifest.replace(taken_at=NOW + timedelta(days=1500)))
 
-    page = page_with(client, catalogue=catalogue_of(*others, later))
+    page = page_with(client, catalog=catalog_of(*others, later))
 
     assert (page.count("age unknown"), "in 1500d" in page) == (1, False)
 
@@ -271,10 +275,10 @@ def vanished_card(client: PageClient, counted: SnapshotObjects | None) -> str:
 
 def test_what_vanished_is_told_with_the_command_that_brings_it_back(client: PageClient) -> None:
     """Ten namespaces are shown, and how many more there are; what belongs to none is listed."""
-    teams = [Vanished(f"team-{n}", (("Secret", 1),)) for n in range(11)]
-    shop = Vanished("shop", tuple((f"Kind{n}", 9 - n) for n in range(9)), is_gone=True)
+    teams = [NamespaceLoss(f"team-{n}", (("Secret", 1),)) for n in range(11)]
+    shop = NamespaceLoss("shop", tuple((f"Kind{n}", 9 - n) for n in range(9)), is_gone=True)
 
-    card = vanished_card(client, objects(shop, Vanished("", (("ClusterRole", 2),)), *teams))
+    card = vanished_card(client, objects(shop, NamespaceLoss("", (("ClusterRole", 2),)), *teams))
 
     told = text_of(card)
     assert all(each in told for each in ("shop : 9 Kind0, 8 Kind1", "1 more", "2 ClusterRole", "3 more"))
@@ -297,7 +301,11 @@ CARDS = {
     ),
     "a newer one was not": (replace(objects(), taken_at=NOW - 2 * HOUR), "taken by another process", "are shown after"),
     "etcd without Kubernetes": (replace(objects(), counts={}), " hidden>\n", "are shown after"),
-    "a name that is no namespace is in no command": (objects(Vanished("a; id", (("Secret", 1),))), "a; id", "etcd-dr"),
+    "a name that is no namespace is in no command": (
+        objects(NamespaceLoss("a; id", (("Secret", 1),))),
+        "a; id",
+        "etcd-dr",
+    ),
 }
 
 

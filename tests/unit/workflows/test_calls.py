@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from threading import Event
 
-from etcd_dr.workflows.objects.call_pool import Calls
+from etcd_dr.workflows.objects.call_pool import CallPool
 
 
 def test_no_more_calls_run_than_may_and_what_one_raises_is_returned() -> None:
-    calls = Calls[str, int](int, at_once=2, slow_seconds=3600)
-    calls.begin("10")
+    calls = CallPool[str, int](int, concurrency=2, slow_seconds=3600)
+    calls.submit("10")
     assert not calls.is_full
-    calls.begin("no number")
+    calls.submit("no number")
     assert calls.is_full
 
     first = calls.wait()
@@ -25,10 +25,10 @@ def test_no_more_calls_run_than_may_and_what_one_raises_is_returned() -> None:
 def test_slow_call_gives_its_place_away_and_ends_later() -> None:
     """Not for ever: a server that answers nobody gets no thousand requests."""
     goes_on = Event()
-    calls = Calls[int, bool](lambda _: goes_on.wait(), at_once=1, slow_seconds=0.01)
+    calls = CallPool[int, bool](lambda _: goes_on.wait(), concurrency=1, slow_seconds=0.01)
 
     for number in range(4):
-        calls.begin(number)
+        calls.submit(number)
         assert calls.wait() is None
     assert (len(calls.running), calls.is_full) == (4, True)
 
@@ -42,12 +42,12 @@ def test_slow_call_gives_its_place_away_and_ends_later() -> None:
 def test_wait_ends_when_it_is_woken() -> None:
     """A person pressed Ctrl-C while the server says nothing."""
     goes_on = Event()
-    calls = Calls[int, bool](lambda _: goes_on.wait(), at_once=1, slow_seconds=3600)
-    calls.begin(1)
+    calls = CallPool[int, bool](lambda _: goes_on.wait(), concurrency=1, slow_seconds=3600)
+    calls.submit(1)
 
     calls.wake()
 
     assert calls.wait() is None
-    assert calls.brisk == {1}
+    assert calls.active == {1}
     goes_on.set()
     calls.close()

@@ -5,12 +5,12 @@ from __future__ import annotations
 import pytest
 
 from etcd_dr.config.connections import EtcdSection
-from etcd_dr.config.stores import StoreSection, read_store
+from etcd_dr.config.stores import StoreSection, resolve_store
 from etcd_dr.config.target import Target
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.snapshots.catalogue import ClusterMarker
+from etcd_dr.domain.snapshots.catalog import ClusterMarker
 from etcd_dr.errors import UsageError
 from etcd_dr.workflows.clusters import choose_cluster, choose_store
 from fakes.clock import MORNING
@@ -18,7 +18,7 @@ from fakes.context import fake_context
 from fakes.etcd import FakeCluster, FakeEtcdConnector
 from fakes.object_store import FakeObjectStore
 
-OURS = id_text(FakeCluster.of_three().cluster_id)
+OURS = format_etcd_id(FakeCluster.of_three().cluster_id)
 
 
 def store_of(**owners: tuple[str, ...]) -> FakeObjectStore:
@@ -30,7 +30,7 @@ def store_of(**owners: tuple[str, ...]) -> FakeObjectStore:
 
 
 def target_of(url: str = "s3://backups/etcd", *, name: str | None = None) -> Target:
-    said = read_store(url, known=())
+    said = resolve_store(url, configured_stores=())
     etcd = EtcdSection(endpoints=("http://127.0.0.1:1",))
     return Target(name=name, store=said.section, folder_of=said.folder_of, etcd=etcd)
 
@@ -85,7 +85,7 @@ def test_folder_of_a_cluster_names_store_and_cluster_unless_it_holds_clusters(*,
     meant = choose_store(target_of("s3://backups/etcd/v1/prod"), open_store=open_store)
 
     expected = ("etcd/v1/prod", None) if holds_clusters else ("etcd", "prod")
-    assert (meant.need_store().prefix, meant.name) == expected
+    assert (meant.require_store().prefix, meant.name) == expected
     assert [store.closed for store in opened] == [True]
 
 

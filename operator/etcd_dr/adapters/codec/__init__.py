@@ -18,12 +18,12 @@ from etcd_dr.adapters.codec.age import (
     AgeIdentity,
     AgeProgram,
     AgeRecipient,
+    format_recipients,
     parse_recipients,
     read_identity_files,
     read_recipients_files,
-    recipients_text,
 )
-from etcd_dr.adapters.codec.unpacking import UNPACKED, Part, Unpacker, unpacker
+from etcd_dr.adapters.codec.unpacking import UNPACKABLE_STAGES, RangeExtractor, Unpacker, make_unpacker
 from etcd_dr.domain.snapshots.manifest import NO_TRAILER, StageFacts
 from etcd_dr.errors import IdentityMissing, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
@@ -39,7 +39,7 @@ __all__ = [
     "read_recipients_files",
 ]
 
-_PIECE_BYTES = 1 << 20  # call overhead becomes measurable below about 64 KiB
+_CHUNK_BYTES = 1 << 20  # call overhead becomes measurable below about 64 KiB
 
 
 class EnvelopeEncoder:
@@ -65,10 +65,10 @@ class EnvelopeEncoder:
         self._recipients = tuple(recipients)
         self._program = AgeProgram(tuple(tools))
 
-    def try_out(self) -> None:
+    def check_tools(self) -> None:
         """Raise ToolMissing or ToolFailed if a program that the recipients require is missing or does not work."""
         if age.needs_program(self._recipients):
-            self._program.try_out([recipient.text for recipient in self._recipients])
+            self._program.check_recipients([recipient.text for recipient in self._recipients])
 
     @property
     def stages(self) -> tuple[StageFacts, ...]:
@@ -91,7 +91,7 @@ class EnvelopeEncoder:
 
 def _compress(chunks: Iterator[bytes], level: int, threads: int) -> Iterator[bytes]:
     compressor = zstandard.ZstdCompressor(level=level, threads=threads, write_checksum=True)
-    chunker: Any = compressor.chunker(chunk_size=_PIECE_BYTES)
+    chunker: Any = compressor.chunker(chunk_size=_CHUNK_BYTES)
     for chunk in chunks:
         yield from chunker.compress(chunk)
     yield from chunker.finish()
@@ -117,7 +117,7 @@ class EnvelopeDecoder:
         return unwrap(head, self._identities, subject=subject)
 
     def decompress(self, chunks: Iterator[bytes], *, stage: StageFacts, subject: str) -> Iterator[bytes]:
-        return _unpacked(chunks, unpacker(stage, subject))
+        return _unpack(chunks, make_unpacker(stage, subject))
 
     def decode(
         self,
@@ -129,10 +129,10 @@ class EnvelopeDecoder:
         limit_bytes: int,
     ) -> None:
         lacks_trailer = bool(stages) and stages[0].name == NO_TRAILER
-        outer_stages, encryption, inner_stages = _split(stages[1:] if lacks_trailer else stages, subject=subject)
+        outer_stages, encryption, inner_stages = _split_stages(stages[1:] if lacks_trailer else stages, subject=subject)
         encrypted_to = _recipients(encryption) if encryption is not None else ()
         if encryption is not None and not self._identities:
-            target = recipients_text(encrypted_to)
+            target = format_recipients(encrypted_to)
             raise IdentityMissing(
                 f"the file is encrypted to {target}, but no age identity (private key) is configured",
                 subject=subject,
@@ -143,13 +143,13 @@ class EnvelopeDecoder:
                 ),
                 context={"encrypted_to": target},
             )
-        sink = _Sink(write, limit_bytes=limit_bytes, subject=subject, adds_trailer=lacks_trailer)
-        unpackers = [unpacker(stage, subject) for stage in inner_stages]
+        sink = _DecodedOutput(write, limit_bytes=limit_bytes, subject=subject, adds_trailer=lacks_trailer)
+        unpackers = [make_unpacker(stage, subject) for stage in inner_stages]
         for stage in outer_stages:
-            chunks = _unpacked(chunks, unpacker(stage, subject))
+            chunks = _unpack(chunks, make_unpacker(stage, subject))
         feed: Write = sink.feed
         for layer in reversed(unpackers):
-            feed = _then(layer, feed)
+            feed = _pipe_to(layer, feed)
         if encryption is None:
             for chunk in chunks:
                 feed(chunk)
@@ -167,7 +167,7 @@ class EnvelopeDecoder:
         sink.finish()
 
 
-class _Sink:
+class _DecodedOutput:
     """Buffers decoded data into larger writes and enforces a size limit.
 
     If `adds_trailer` is set, the SHA-256 digest of the data is appended, as in an etcd snapshot.
@@ -178,13 +178,13 @@ class _Sink:
         self._sha256 = hashlib.sha256() if adds_trailer else None
         self._limit_bytes = limit_bytes
         self._subject = subject
-        self._seen_bytes = 0
+        self._total_bytes = 0
         self._pending: list[bytes] = []
         self._pending_bytes = 0
 
     def feed(self, data: bytes) -> None:
-        self._seen_bytes += len(data)
-        if self._seen_bytes > self._limit_bytes:
+        self._total_bytes += len(data)
+        if self._total_bytes > self._limit_bytes:
             raise SnapshotDamaged(
                 f"the decoded data exceeds the {self._limit_bytes}-byte limit",
                 subject=self._subject,
@@ -199,17 +199,17 @@ class _Sink:
             self._sha256.update(data)
         self._pending.append(data)
         self._pending_bytes += len(data)
-        if self._pending_bytes >= _PIECE_BYTES:
-            self._pass_on()
+        if self._pending_bytes >= _CHUNK_BYTES:
+            self._flush()
 
     def finish(self) -> None:
         if self._sha256 is not None:
             trailer = self._sha256.digest()
             self._sha256 = None
             self.feed(trailer)
-        self._pass_on()
+        self._flush()
 
-    def _pass_on(self) -> None:
+    def _flush(self) -> None:
         if self._pending:
             piece = b"".join(self._pending)
             self._pending.clear()
@@ -217,13 +217,13 @@ class _Sink:
             self._write(piece)
 
 
-def _split(
+def _split_stages(
     stages: tuple[StageFacts, ...], *, subject: str
 ) -> tuple[tuple[StageFacts, ...], StageFacts | None, tuple[StageFacts, ...]]:
     """Return the stages before decryption, the age stage (or None) and the remaining stages, in decoding order."""
     decode_order = tuple(reversed(stages))
     for stage in decode_order:
-        if stage.name != "age" and stage.name not in UNPACKED:
+        if stage.name != "age" and stage.name not in UNPACKABLE_STAGES:
             raise UnsupportedFormat(
                 f"the file uses the encoding {stage.name[:40]!r}, which this version of etcd-dr does not support",
                 subject=subject,
@@ -249,13 +249,13 @@ def _split(
     return decode_order[:index], decode_order[index], decode_order[index + 1 :]
 
 
-def _unpacked(chunks: Iterator[bytes], layer: Unpacker | Part) -> Iterator[bytes]:
+def _unpack(chunks: Iterator[bytes], layer: Unpacker | RangeExtractor) -> Iterator[bytes]:
     for chunk in chunks:
         yield from layer.feed(chunk)
     layer.finish()
 
 
-def _then(layer: Unpacker | Part, write: Write) -> Write:
+def _pipe_to(layer: Unpacker | RangeExtractor, write: Write) -> Write:
     def feed(data: bytes) -> None:
         for piece in layer.feed(data):
             write(piece)

@@ -25,8 +25,8 @@ from typing import Any
 
 import pyrage
 
-from etcd_dr.adapters.local_files import in_memory, read_named
-from etcd_dr.adapters.programs import DeadlinePassed, InputLeft, talk_through
+from etcd_dr.adapters.local_files import memory_file, read_user_file
+from etcd_dr.adapters.programs import InputNotConsumed, ProgramTimeout, run_interactive
 from etcd_dr.domain.snapshots.manifest import plugin_of
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import (
@@ -41,17 +41,19 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Write
 
-_SILENCE_SECONDS = 300.0
+_IDLE_TIMEOUT_SECONDS = 300.0
 """The idle timeout for `age`, which gives the user time to find and touch a hardware key."""
 _NO_PLUGIN = re.compile(r"([\w.+-]+) plugin: couldn't start plugin|age-plugin-([\w.+-]+)\W.*not found")
-_IDENTITY_OF_A_PLUGIN = re.compile(r"AGE-PLUGIN-(.+)-1", re.IGNORECASE)
+_PLUGIN_IDENTITY = re.compile(r"AGE-PLUGIN-(.+)-1", re.IGNORECASE)
 _POST_QUANTUM_PAIR = re.compile(r"^# public key: (age1pq1\S+)\s+(AGE-SECRET-KEY-PQ-1\S+)", re.MULTILINE)
 _NO_MATCH = re.compile(r"no identity matched|no matching keys", re.IGNORECASE)
-_BROKEN = re.compile(r"failed to read header|payload chunk|unexpected EOF|trailing data|bad header MAC", re.IGNORECASE)
+_DAMAGED_INPUT = re.compile(
+    r"failed to read header|payload chunk|unexpected EOF|trailing data|bad header MAC", re.IGNORECASE
+)
 _OLD_PROGRAM = re.compile(r"unknown (identity|recipient) type|malformed (secret key|recipient)", re.IGNORECASE)
-_WITHIN_AGE = frozenset({"pq", "tag", "tagpq"})
+_BUILT_IN_KEY_TYPES = frozenset({"pq", "tag", "tagpq"})
 """Key types that are built into age 1.3 and later, but require a plugin in older versions."""
-_LOOK = hint(
+_RUN_MANUALLY_HINT = hint(
     "For more details, run age manually:",
     ShellCommand("age --encrypt --recipient RECIPIENT --output /dev/null /dev/null"),
 )
@@ -67,7 +69,7 @@ _IDENTITY_NEXT_STEP = hint(
     "A new key cannot decrypt existing snapshots. Restore the original key from a backup.",
 )
 _POST_QUANTUM = re.compile(r"AGE-SECRET-KEY-PQ-1[AC-HJ-NP-Z02-9]{58}", re.IGNORECASE)
-_NAMED = re.compile(r"\b(age1[a-z0-9+._-]+)\s*$")
+_RECIPIENT_IN_COMMENT = re.compile(r"\b(age1[a-z0-9+._-]+)\s*$")
 _ARMOR = b"-----BEGIN AGE ENCRYPTED FILE-----"
 _SCRYPT = re.compile(rb"age-encryption\.org/v1\r?\n-> scrypt ")
 _NO_KEY_MATCHES = "No matching keys found"  # pinned by tests/contract/test_codec.py
@@ -75,13 +77,13 @@ _HEAD_BYTES = 256
 
 
 @dataclass(frozen=True, slots=True)
-class KeyOfProgram:
+class ExternalAgeKey:
     """A recipient or identity that requires the `age` program. `text` may be secret."""
 
     text: str = field(repr=False)
 
 
-class NothingMatches(Exception):
+class NoMatchingIdentity(Exception):
     """None of the identities can decrypt the file."""
 
 
@@ -95,7 +97,7 @@ class AgeProgram:
 
     directories: tuple[Path, ...] = ()
 
-    def try_out(self, recipients: Sequence[str]) -> None:
+    def check_recipients(self, recipients: Sequence[str]) -> None:
         """Check that `age` and its plugins support these recipients by encrypting empty input."""
         self.encrypt(iter(()), lambda _data: None, recipients=recipients)
 
@@ -103,11 +105,11 @@ class AgeProgram:
         """Generate a post-quantum key with `age-keygen`, and return the recipient and the identity."""
         program = shutil.which("age-keygen", path=self._search_path)
         if program is None:
-            raise _missing("age-keygen")
+            raise _missing_program_error("age-keygen")
         result = subprocess.run([program, "-pq"], capture_output=True, text=True, stdin=subprocess.DEVNULL, check=False)
         match = _POST_QUANTUM_PAIR.search(result.stdout)
         if result.returncode != 0 or match is None:  # versions before 1.3 do not support -pq
-            raise _missing("age-plugin-pq")
+            raise _missing_program_error("age-plugin-pq")
         return match[1], match[2]
 
     @property
@@ -120,7 +122,7 @@ class AgeProgram:
         plugins = {plugin_of(recipient) for recipient in recipients}
         status, stderr = self._run(["--encrypt", *arguments], chunks, write, plugins=plugins)
         if status != 0:
-            raise _failed(stderr, status, "encrypt")
+            raise _program_error(stderr, status, "encrypt")
 
     def decrypt(self, chunks: Iterator[bytes], write: Write, *, identities: Sequence[str], subject: str) -> None:
         """Decrypt `chunks` and pass the output to `write`. Exceptions from `chunks` and `write` propagate.
@@ -128,19 +130,19 @@ class AgeProgram:
         Raises `NoMatchingIdentity` if no identity matches, SnapshotDamaged if the data is corrupt, and
         UnsupportedFormat if the file requires a passphrase.
         """
-        plugins = {match[1].lower() for identity in identities if (match := _IDENTITY_OF_A_PLUGIN.match(identity))}
-        with in_memory("".join(f"{identity}\n" for identity in identities).encode()) as keys:
+        plugins = {match[1].lower() for identity in identities if (match := _PLUGIN_IDENTITY.match(identity))}
+        with memory_file("".join(f"{identity}\n" for identity in identities).encode()) as keys:
             arguments = ["--decrypt", "--identity", f"/dev/fd/{keys}"]
             status, stderr = self._run(arguments, chunks, write, plugins=plugins, shared=(keys,))
         if status == 0:
             return
         if _NO_MATCH.search(stderr):
-            raise NothingMatches(stderr)
+            raise NoMatchingIdentity(stderr)
         if "passphrase" in stderr:
-            raise _needs_passphrase(subject)
-        if _BROKEN.search(stderr):
-            raise broken_envelope(subject, "age", _reason(stderr))
-        raise _failed(stderr, status, "decrypt")
+            raise _passphrase_error(subject)
+        if _DAMAGED_INPUT.search(stderr):
+            raise damaged_envelope_error(subject, "age", _last_error_line(stderr))
+        raise _program_error(stderr, status, "decrypt")
 
     def _run(
         self,
@@ -157,42 +159,48 @@ class AgeProgram:
         """
         program = shutil.which("age", path=self._search_path)
         if program is None:
-            raise _missing("age", *(f"age-plugin-{name}" for name in sorted({*plugins} - _WITHIN_AGE - {""})))
+            raise _missing_program_error(
+                "age", *(f"age-plugin-{name}" for name in sorted({*plugins} - _BUILT_IN_KEY_TYPES - {""}))
+            )
         try:
-            return talk_through(
+            return run_interactive(
                 [program, *arguments],
                 stdin=chunks,
                 write=write,
-                shows=lambda line: "error: " not in line,  # errors are reported as exceptions instead
-                patience_seconds=_SILENCE_SECONDS,
-                shared=shared,
+                should_display=lambda line: "error: " not in line,  # errors are reported as exceptions instead
+                idle_timeout_seconds=_IDLE_TIMEOUT_SECONDS,
+                pass_fds=shared,
                 environ={**os.environ, "PATH": self._search_path},
             )
-        except DeadlinePassed as error:
+        except ProgramTimeout as error:
             raise ToolFailed(
-                f"age timed out after {_SILENCE_SECONDS:.0f} s of inactivity", subject="age", next_step=_LOOK
+                f"age timed out after {_IDLE_TIMEOUT_SECONDS:.0f} s of inactivity",
+                subject="age",
+                next_step=_RUN_MANUALLY_HINT,
             ) from error
-        except InputLeft as error:
-            raise ToolFailed("age exited before it read all of its input", subject=program, next_step=_LOOK) from error
+        except InputNotConsumed as error:
+            raise ToolFailed(
+                "age exited before it read all of its input", subject=program, next_step=_RUN_MANUALLY_HINT
+            ) from error
 
 
-def _reason(stderr: str) -> str:
+def _last_error_line(stderr: str) -> str:
     lines = [line.strip() for line in stderr.splitlines() if line.strip() and "age/report" not in line]
     return lines[-1].removeprefix("age: ").removeprefix("error: ")[:300] if lines else "no error output"
 
 
-def _failed(stderr: str, status: int, operation: str) -> EtcdDrError:
+def _program_error(stderr: str, status: int, operation: str) -> EtcdDrError:
     if match := _NO_PLUGIN.search(stderr):
-        return _missing(f"age-plugin-{match[1] or match[2]}")
+        return _missing_program_error(f"age-plugin-{match[1] or match[2]}")
     if _OLD_PROGRAM.search(stderr):
-        return _missing("age-plugin-pq")
+        return _missing_program_error("age-plugin-pq")
     summary = f"age was killed by signal {-status}" if status < 0 else f"failed to {operation}"
-    return ToolFailed(f"{summary}: {_reason(stderr)}", subject="age", next_step=_LOOK)
+    return ToolFailed(f"{summary}: {_last_error_line(stderr)}", subject="age", next_step=_RUN_MANUALLY_HINT)
 
 
-def _missing(name: str, *plugins: str) -> ToolMissing:
+def _missing_program_error(name: str, *plugins: str) -> ToolMissing:
     """Return the error for a missing program. The hint also lists the required `plugins`."""
-    is_built_in = name.removeprefix("age-plugin-") in _WITHIN_AGE
+    is_built_in = name.removeprefix("age-plugin-") in _BUILT_IN_KEY_TYPES
     required = ["age 1.3 or later"]
     if name.startswith("age-plugin-") and not is_built_in:
         required.append(name)
@@ -232,7 +240,7 @@ def parse_recipients(texts: Iterable[str]) -> tuple[AgeRecipient, ...]:
     """Parse recipients in order and remove duplicates. Raises RecipientInvalid if an entry is invalid."""
     recipients: dict[str, AgeRecipient] = {}
     for number, text in enumerate(texts, start=1):
-        recipient = _recipient(text.strip(), place=f"encryption.recipients, entry {number}")
+        recipient = _parse_recipient(text.strip(), location=f"encryption.recipients, entry {number}")
         recipients[recipient.text] = recipient
     return tuple(recipients.values())
 
@@ -244,9 +252,12 @@ def read_recipients_files(paths: Sequence[Path]) -> tuple[AgeRecipient, ...]:
     """
     recipients: dict[str, AgeRecipient] = {}
     for path in paths:
-        file_recipients = [_recipient(line, place=f"{path}, line {number}") for number, line in _lines(_text(path))]
+        file_recipients = [
+            _parse_recipient(line, location=f"{path}, line {number}")
+            for number, line in _content_lines(_read_key_file(path))
+        ]
         if not file_recipients:
-            raise _invalid("the recipients file contains no recipients (public keys)", place=str(path))
+            raise _invalid_key_error("the recipients file contains no recipients (public keys)", location=str(path))
         recipients |= {recipient.text: recipient for recipient in file_recipients}
     return tuple(recipients.values())
 
@@ -256,14 +267,14 @@ def read_identity_files(paths: Sequence[Path]) -> tuple[AgeIdentity, ...]:
 
     Raises FileUnreadable if a file cannot be read, and RecipientInvalid if it is empty or has an invalid entry.
     """
-    return tuple(identity for path in paths for identity in _identities(path))
+    return tuple(identity for path in paths for identity in _read_identities(path))
 
 
-def _recipient(text: str, *, place: str) -> AgeRecipient:
+def _parse_recipient(text: str, *, location: str) -> AgeRecipient:
     if text.upper().startswith(("AGE-SECRET-KEY-", "AGE-PLUGIN-")):
         raise RecipientInvalid(
             "expected a recipient (public key), but found an age identity (private key)",
-            subject=place,
+            subject=location,
             next_step=hint(
                 "Remove the private key from the configuration and specify its public key instead. To print the "
                 "public key, run:",
@@ -276,17 +287,17 @@ def _recipient(text: str, *, place: str) -> AgeRecipient:
             return AgeRecipient(text, pyrage.ssh.Recipient.from_str(text))
         if plugin_of(text):
             normalized = str(pyrage.plugin.Recipient.from_str(text.lower()))
-            return AgeRecipient(normalized, KeyOfProgram(normalized))
+            return AgeRecipient(normalized, ExternalAgeKey(normalized))
         recipient = pyrage.x25519.Recipient.from_str(text)
     except pyrage.RecipientError as error:
-        raise _invalid("invalid or unsupported recipient (public key)", place=place) from _without_text(error)
+        raise _invalid_key_error("invalid or unsupported recipient (public key)", location=location) from _redact(error)
     return AgeRecipient(str(recipient), recipient)
 
 
-def _identities(path: Path) -> Iterator[AgeIdentity]:
-    text = _text(path)
+def _read_identities(path: Path) -> Iterator[AgeIdentity]:
+    text = _read_key_file(path)
     if "-----BEGIN" in text and "PRIVATE KEY-----" in text:
-        yield _ssh_identity(text, path)
+        yield _parse_ssh_identity(text, path)
         return
     if text.startswith(("age-encryption.org/", "-----BEGIN AGE ENCRYPTED FILE-----")):
         raise RecipientInvalid(
@@ -298,18 +309,20 @@ def _identities(path: Path) -> Iterator[AgeIdentity]:
             ),
         )
     identity_count = 0
-    for number, line in _lines(text):
+    for number, line in _content_lines(text):
         identity_count += 1
-        yield _age_identity(line, place=f"{path}, line {number}", public=_public_side(text, number))
+        yield _parse_age_identity(
+            line, location=f"{path}, line {number}", public_key=_find_recipient_comment(text, number)
+        )
     if not identity_count:
-        raise _invalid(
+        raise _invalid_key_error(
             "the identity file contains no age identities (private keys)",
-            place=str(path),
+            location=str(path),
             next_step=_IDENTITY_NEXT_STEP,
         )
 
 
-def _public_side(text: str, number: int) -> str:
+def _find_recipient_comment(text: str, number: int) -> str:
     """Return the public key from the comments directly above line `number`, or an empty string.
 
     By convention, key generators write the public key in a comment above each identity.
@@ -317,59 +330,59 @@ def _public_side(text: str, number: int) -> str:
     for line in reversed(text.splitlines()[: number - 1]):
         if not line.lstrip().startswith("#"):
             break
-        if match := _NAMED.search(line):
+        if match := _RECIPIENT_IN_COMMENT.search(line):
             return match[1]
     return ""
 
 
-def _age_identity(line: str, *, place: str, public: str) -> AgeIdentity:
+def _parse_age_identity(line: str, *, location: str, public_key: str) -> AgeIdentity:
     try:
         if line.upper().startswith("AGE-PLUGIN-"):
             name = pyrage.plugin.Identity.from_str(line.upper()).plugin()
-            return AgeIdentity(public or f"the age-plugin-{name} key in {place}", KeyOfProgram(line.upper()))
+            return AgeIdentity(public_key or f"the age-plugin-{name} key in {location}", ExternalAgeKey(line.upper()))
         if _POST_QUANTUM.fullmatch(line):
-            return AgeIdentity(public or f"the post-quantum key in {place}", KeyOfProgram(line.upper()))
+            return AgeIdentity(public_key or f"the post-quantum key in {location}", ExternalAgeKey(line.upper()))
         identity = pyrage.x25519.Identity.from_str(line)
     except pyrage.IdentityError as error:
-        raise _invalid(
-            "invalid or unsupported age identity (private key)", place=place, next_step=_IDENTITY_NEXT_STEP
-        ) from _without_text(error)
+        raise _invalid_key_error(
+            "invalid or unsupported age identity (private key)", location=location, next_step=_IDENTITY_NEXT_STEP
+        ) from _redact(error)
     return AgeIdentity(str(identity.to_public()), identity)
 
 
-def _ssh_identity(text: str, path: Path) -> AgeIdentity:
+def _parse_ssh_identity(text: str, path: Path) -> AgeIdentity:
     try:
         return AgeIdentity(f"the SSH key {path}", pyrage.ssh.Identity.from_buffer(text.encode()))
     except pyrage.IdentityError as error:
-        raise _invalid(
+        raise _invalid_key_error(
             "cannot use the SSH private key: only ed25519 and RSA keys without a passphrase are supported",
-            place=str(path),
+            location=str(path),
             next_step=hint(
                 "Copy the key to a private directory and remove the passphrase from the copy:",
                 ShellCommand("ssh-keygen -p -N '' -f COPY"),
             ),
-        ) from _without_text(error)
+        ) from _redact(error)
 
 
-def _text(path: Path) -> str:
+def _read_key_file(path: Path) -> str:
     next_step = hint("Check the path and its permissions:", ShellCommand(f"ls -l {shlex.quote(str(path))}"))
-    body = read_named(path, limit_bytes=_MAX_KEY_FILE_BYTES + 1, next_step=next_step)
+    body = read_user_file(path, limit_bytes=_MAX_KEY_FILE_BYTES + 1, next_step=next_step)
     if len(body) > _MAX_KEY_FILE_BYTES:
-        raise _invalid("the file is too large to be a key file", place=str(path))
+        raise _invalid_key_error("the file is too large to be a key file", location=str(path))
     return as_utf8(body).decode("utf-8", errors="replace")
 
 
-def _lines(text: str) -> Iterator[tuple[int, str]]:
+def _content_lines(text: str) -> Iterator[tuple[int, str]]:
     for number, line in enumerate(text.splitlines(), start=1):
         if line.strip() and not line.lstrip().startswith("#"):
             yield number, line.strip()
 
 
-def _invalid(message: str, *, place: str, next_step: str = _CONFIG_NEXT_STEP) -> RecipientInvalid:
-    return RecipientInvalid(message, subject=place, next_step=next_step)
+def _invalid_key_error(message: str, *, location: str, next_step: str = _CONFIG_NEXT_STEP) -> RecipientInvalid:
+    return RecipientInvalid(message, subject=location, next_step=next_step)
 
 
-def _without_text(error: Exception) -> Exception:
+def _redact(error: Exception) -> Exception:
     """Return an exception of the same type without the original message, which may contain a private key."""
     return type(error)("the original error message is redacted because it may contain a secret")
 
@@ -383,14 +396,14 @@ def encrypt(chunks: Iterator[bytes], write: Write, *, recipients: Sequence[AgeRe
     if needs_program(recipients):
         program.encrypt(chunks, write, recipients=[recipient.text for recipient in recipients])
         return
-    failure = _Calls(chunks, write).run(pyrage.encrypt_io, recipients)
+    failure = _PyrageStreams(chunks, write).run(pyrage.encrypt_io, recipients)
     if failure is not None:
         raise EtcdDrError(f"age encryption failed: {failure}") from failure
 
 
 def needs_program(keys: Iterable[AgeRecipient | AgeIdentity]) -> bool:
     """Return whether any of the keys requires the `age` program."""
-    return any(isinstance(key.handle, KeyOfProgram) for key in keys)
+    return any(isinstance(key.handle, ExternalAgeKey) for key in keys)
 
 
 def decrypt(
@@ -409,27 +422,29 @@ def decrypt(
     Raises DecryptionFailed if no identity matches, SnapshotDamaged if the data is corrupt, and UnsupportedFormat if the
     file requires a passphrase. Exceptions from `program`, `chunks` and `write` propagate.
     """
-    external_identities = [identity.handle.text for identity in identities if isinstance(identity.handle, KeyOfProgram)]
-    pyrage_identities = [identity for identity in identities if not isinstance(identity.handle, KeyOfProgram)]
+    external_identities = [
+        identity.handle.text for identity in identities if isinstance(identity.handle, ExternalAgeKey)
+    ]
+    pyrage_identities = [identity for identity in identities if not isinstance(identity.handle, ExternalAgeKey)]
     failure: Exception | None = None
     if pyrage_identities:
-        streams = _Calls(chunks, write, may_begin_again=bool(external_identities))
+        streams = _PyrageStreams(chunks, write, can_replay=bool(external_identities))
         failure = streams.run(pyrage.decrypt_io, pyrage_identities)
         if failure is None:
             return
         if _NO_KEY_MATCHES not in str(failure):
-            raise broken_envelope(subject, "age", failure) from failure
-        if _is_for_a_passphrase(streams.head):
-            raise _needs_passphrase(subject) from failure
-        chunks = streams.from_the_beginning()
+            raise damaged_envelope_error(subject, "age", failure) from failure
+        if _is_passphrase_encrypted(streams.head):
+            raise _passphrase_error(subject) from failure
+        chunks = streams.replay()
     if external_identities:
         try:
             program.decrypt(chunks, write, identities=external_identities, subject=subject)
-        except NothingMatches as error:
+        except NoMatchingIdentity as error:
             failure = error
         else:
             return
-    target = recipients_text(encrypted_to)
+    target = format_recipients(encrypted_to)
     available_keys = ", ".join(dict.fromkeys(identity.recipient for identity in identities))
     raise DecryptionFailed(
         f"no age identity matches: the file is encrypted to {target} (available keys: {available_keys})",
@@ -445,11 +460,11 @@ def decrypt(
     ) from failure
 
 
-def recipients_text(recipients: Sequence[str]) -> str:
+def format_recipients(recipients: Sequence[str]) -> str:
     return ", ".join(recipients) or "unknown recipients"
 
 
-class _Calls:
+class _PyrageStreams:
     """A reader and a writer for pyrage that preserve the exceptions raised in their callbacks.
 
     pyrage converts callback exceptions to its own error types. It also ignores a failure of the last write, because a
@@ -461,15 +476,15 @@ class _Calls:
     `try` block.
     """
 
-    def __init__(self, chunks: Iterator[bytes], write: Write, *, may_begin_again: bool = False) -> None:
+    def __init__(self, chunks: Iterator[bytes], write: Write, *, can_replay: bool = False) -> None:
         self.head = b""
-        self._beginning: list[bytes] | None = [] if may_begin_again else None
+        self._replay_buffer: list[bytes] | None = [] if can_replay else None
         self._chunks = chunks
-        self._rest = memoryview(b"")
+        self._unread = memoryview(b"")
         self._failures: list[BaseException] = []
         self._write = write
         read_calls = self._guard(self._read)
-        write_calls = self._guard(self._pass_on)
+        write_calls = self._guard(self._write_output)
         self.reader = SimpleNamespace(read=read_calls.send)
         # `flush()` resumes the generator with None, which the generator ignores.
         self.writer = SimpleNamespace(write=write_calls.send, flush=write_calls.__next__)
@@ -488,37 +503,37 @@ class _Calls:
             raise self._failures[0]
         return failure
 
-    def from_the_beginning(self) -> Iterator[bytes]:
+    def replay(self) -> Iterator[bytes]:
         """Yield the input from the start after no identity matched. Little more than the header is buffered."""
-        yield from self._beginning or ()
-        yield bytes(self._rest)
+        yield from self._replay_buffer or ()
+        yield bytes(self._unread)
         yield from self._chunks
 
     def _read(self, count: int) -> bytes:
-        while not self._rest:
+        while not self._unread:
             chunk = next(self._chunks, None)
             if chunk is None:
                 return b""
-            self._rest = memoryview(chunk)
-        data = bytes(self._rest[:count])
-        self._rest = self._rest[count:]
+            self._unread = memoryview(chunk)
+        data = bytes(self._unread[:count])
+        self._unread = self._unread[count:]
         if len(self.head) < _HEAD_BYTES:
             self.head += data[:_HEAD_BYTES]
-        if self._beginning is not None:
-            self._beginning.append(data)
+        if self._replay_buffer is not None:
+            self._replay_buffer.append(data)
         return data
 
-    def _pass_on(self, data: bytes) -> int:
-        self._beginning = None
+    def _write_output(self, data: bytes) -> int:
+        self._replay_buffer = None
         self._write(data)
         return len(data)
 
     def _guard(self, function: Callable[[Any], object]) -> Generator[object, Any, None]:
-        generator = self._run(function)
+        generator = self._callback_loop(function)
         next(generator)
         return generator
 
-    def _run(self, function: Callable[[Any], object]) -> Generator[object, Any, None]:
+    def _callback_loop(self, function: Callable[[Any], object]) -> Generator[object, Any, None]:
         result: object = None
         try:
             while True:
@@ -532,7 +547,7 @@ class _Calls:
             raise
 
 
-def _needs_passphrase(subject: str) -> UnsupportedFormat:
+def _passphrase_error(subject: str) -> UnsupportedFormat:
     return UnsupportedFormat(
         "the file is encrypted with a passphrase, which etcd-dr does not support",
         subject=subject,
@@ -540,7 +555,7 @@ def _needs_passphrase(subject: str) -> UnsupportedFormat:
     )
 
 
-def _is_for_a_passphrase(head: bytes) -> bool:
+def _is_passphrase_encrypted(head: bytes) -> bool:
     if head.lstrip().startswith(_ARMOR):
         body = b"".join(head.split()[4:6])  # the two lines after "-----BEGIN AGE ENCRYPTED FILE-----"
         try:
@@ -550,7 +565,7 @@ def _is_for_a_passphrase(head: bytes) -> bool:
     return _SCRYPT.match(head) is not None
 
 
-def broken_envelope(subject: str, name: str, detail: object) -> SnapshotDamaged:
+def damaged_envelope_error(subject: str, name: str, detail: object) -> SnapshotDamaged:
     return SnapshotDamaged(
         f"the {name} data is damaged: {detail}",
         subject=subject,

@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.ciphers.aead import ChaCha20Poly1305
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from etcd_dr.adapters.codec.age import AgeIdentity, broken_envelope
+from etcd_dr.adapters.codec.age import AgeIdentity, damaged_envelope_error
 from etcd_dr.errors import UnsupportedFormat
 
 # The grammar of the specification's section "ABNF definition of file header".
@@ -46,7 +46,7 @@ class _X25519Stanza:
 
 
 @dataclass(frozen=True, slots=True)
-class _Header:
+class _AgeHeader:
     stanzas: tuple[_X25519Stanza, ...]
     authenticated: bytes
     """The part of the header that the MAC covers."""
@@ -78,7 +78,7 @@ def unwrap(head: bytes, identities: Sequence[AgeIdentity], *, subject: str) -> b
     )
 
 
-def decrypted(chunks: Iterator[bytes], key: bytes, *, subject: str) -> Iterator[bytes]:
+def decrypt(chunks: Iterator[bytes], key: bytes, *, subject: str) -> Iterator[bytes]:
     """Yield the plaintext of a complete age file, given its file key. Raises SnapshotDamaged."""
     buffer = bytearray()
 
@@ -92,7 +92,7 @@ def decrypted(chunks: Iterator[bytes], key: bytes, *, subject: str) -> Iterator[
     _verify_mac(header, key, subject=subject)
     del buffer[: header.size_bytes]
     if not fill(_NONCE_BYTES):
-        raise broken_envelope(subject, "age", "unexpected end of file after the header")
+        raise damaged_envelope_error(subject, "age", "unexpected end of file after the header")
     cipher = ChaCha20Poly1305(_derive(key, bytes(buffer[:_NONCE_BYTES]), b"payload"))
     del buffer[:_NONCE_BYTES]
     for number in count():
@@ -100,23 +100,23 @@ def decrypted(chunks: Iterator[bytes], key: bytes, *, subject: str) -> Iterator[
         try:
             plaintext = cipher.decrypt(number.to_bytes(11) + bytes([is_last]), buffer[:_CHUNK_BYTES], None)
         except InvalidTag as error:
-            raise broken_envelope(subject, "age", f"chunk {number} was modified or truncated") from error
+            raise damaged_envelope_error(subject, "age", f"chunk {number} was modified or truncated") from error
         if number > 0 and not plaintext:
-            raise broken_envelope(subject, "age", "the last chunk is empty")
+            raise damaged_envelope_error(subject, "age", "the last chunk is empty")
         yield plaintext
         if is_last:
             return
         del buffer[:_CHUNK_BYTES]
 
 
-def _parse_header(head: bytes, *, subject: str) -> _Header:
+def _parse_header(head: bytes, *, subject: str) -> _AgeHeader:
     try:
         return _read_header(head)
     except ValueError as error:
-        raise broken_envelope(subject, "age", f"invalid header: {error}") from error
+        raise damaged_envelope_error(subject, "age", f"invalid header: {error}") from error
 
 
-def _read_header(head: bytes) -> _Header:
+def _read_header(head: bytes) -> _AgeHeader:
     if not head.startswith(_VERSION_LINE):
         raise ValueError("the version line is missing")
     position = len(_VERSION_LINE)
@@ -134,7 +134,7 @@ def _read_header(head: bytes) -> _Header:
         raise ValueError(f"unexpected content at byte {position}")
     if b"scrypt" in kinds and len(kinds) > 1:
         raise ValueError("a passphrase (scrypt) recipient must be the only recipient")
-    return _Header(tuple(stanzas), head[: mac_line.end(1)], _decode_base64(mac_line[2]), mac_line.end())
+    return _AgeHeader(tuple(stanzas), head[: mac_line.end(1)], _decode_base64(mac_line[2]), mac_line.end())
 
 
 def _read_x25519_stanza(arguments: Sequence[bytes], body: bytes) -> _X25519Stanza:
@@ -159,7 +159,7 @@ def _unwrap_stanza(stanza: _X25519Stanza, private_key: X25519PrivateKey, *, subj
     try:
         secret = private_key.exchange(X25519PublicKey.from_public_bytes(stanza.share))
     except ValueError as error:
-        raise broken_envelope(subject, "age", "the header contains a low-order X25519 point") from error
+        raise damaged_envelope_error(subject, "age", "the header contains a low-order X25519 point") from error
     salt = stanza.share + private_key.public_key().public_bytes_raw()
     cipher = ChaCha20Poly1305(_derive(secret, salt, b"age-encryption.org/v1/X25519"))
     try:
@@ -168,10 +168,10 @@ def _unwrap_stanza(stanza: _X25519Stanza, private_key: X25519PrivateKey, *, subj
         return None
 
 
-def _verify_mac(header: _Header, key: bytes, *, subject: str) -> None:
+def _verify_mac(header: _AgeHeader, key: bytes, *, subject: str) -> None:
     expected = hmac.digest(_derive(key, b"", b"header"), header.authenticated, "sha256")
     if not hmac.compare_digest(expected, header.mac):
-        raise broken_envelope(subject, "age", "header MAC mismatch")
+        raise damaged_envelope_error(subject, "age", "header MAC mismatch")
 
 
 def _private_keys(identities: Sequence[AgeIdentity]) -> Iterator[X25519PrivateKey]:

@@ -16,20 +16,20 @@ from typing import Any
 
 import zstandard
 
-from etcd_dr.adapters.codec.age import broken_envelope
+from etcd_dr.adapters.codec.age import damaged_envelope_error
 from etcd_dr.domain.snapshots.manifest import StageFacts
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import EtcdDrError, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
 
 _ZSTD_SLICE_BYTES = 4096
-_ANSWER_BYTES = 1 << 20
+_MAX_OUTPUT_BYTES = 1 << 20
 _ZSTD_WINDOW_BYTES = 128 << 20  # the limit of the zstd program without --long
 _XZ_MEMORY_BYTES = 256 << 20
-_ZLIB_FORMS = {"gzip": 31, "zlib": 15, "deflate": -15}
+_ZLIB_WBITS = {"gzip": 31, "zlib": 15, "deflate": -15}
 """The zlib `wbits` value for each format."""
-_AROUND = frozenset({"zip", "tar", "padded", "framed"})
-UNPACKED = _AROUND | {"zstd", "gzip", "zlib", "bzip2", "xz"}
+_CONTAINER_STAGES = frozenset({"zip", "tar", "padded", "framed"})
+UNPACKABLE_STAGES = _CONTAINER_STAGES | {"zstd", "gzip", "zlib", "bzip2", "xz"}
 """The stage names that `make_unpacker` supports."""
 
 
@@ -39,52 +39,54 @@ class Unpacker:
     `feed` and `finish` raise SnapshotDamaged or UnsupportedFormat if the input cannot be decompressed.
     """
 
-    def __init__(self, subject: str, name: str, make: Callable[[], Any], errors: tuple[type[Exception], ...]) -> None:
+    def __init__(
+        self, subject: str, name: str, make_decompressor: Callable[[], Any], errors: tuple[type[Exception], ...]
+    ) -> None:
         self._subject = subject
         self._name = name
-        self._make = make
+        self._make_decompressor = make_decompressor
         self._errors = errors
-        self._current = make()
-        self._is_between = False  # True after a complete frame, until the next frame starts
-        self._members = 0
+        self._decompressor = make_decompressor()
+        self._is_between_frames = False  # True after a complete frame, until the next frame starts
+        self._frame_count = 0
 
     def feed(self, data: bytes | memoryview) -> Iterator[bytes]:
-        if self._is_between and self._members:
-            data = self._without_padding(data)
+        if self._is_between_frames and self._frame_count:
+            data = self._strip_padding(data)
         while data:
-            if self._is_between:
-                self._current = self._make()
-                self._is_between = False
+            if self._is_between_frames:
+                self._decompressor = self._make_decompressor()
+                self._is_between_frames = False
             yield from self._drain(data)
-            if not self._current.eof:
+            if not self._decompressor.eof:
                 return
-            self._is_between = True
-            self._members += 1
-            data = self._without_padding(self._current.unused_data)
+            self._is_between_frames = True
+            self._frame_count += 1
+            data = self._strip_padding(self._decompressor.unused_data)
 
-    def _without_padding(self, data: bytes | memoryview) -> bytes | memoryview:
+    def _strip_padding(self, data: bytes | memoryview) -> bytes | memoryview:
         """Strip the padding that tape drives, `dd` and editors append. No valid frame starts with these bytes."""
         return bytes(data).lstrip(b"\0\t\n\r\x1a ")
 
     def finish(self) -> None:
-        if not self._is_between:
-            raise broken_envelope(self._subject, self._name, "unexpected end of file")
+        if not self._is_between_frames:
+            raise damaged_envelope_error(self._subject, self._name, "unexpected end of file")
 
     def _drain(self, data: bytes | memoryview) -> Iterator[bytes]:
         """Yield the decompressed data, stopping at the end of the current frame."""
         while True:
-            output = self._decompress(data, _ANSWER_BYTES)
+            output = self._decompress(data, _MAX_OUTPUT_BYTES)
             if output:
                 yield output
-            data = getattr(self._current, "unconsumed_tail", b"")
-            if self._current.eof or not self._has_more(output):
+            data = getattr(self._decompressor, "unconsumed_tail", b"")
+            if self._decompressor.eof or not self._has_more(output):
                 return
 
     def _decompress(self, *arguments: object) -> bytes:
         try:
-            output: bytes = self._current.decompress(*arguments)
+            output: bytes = self._decompressor.decompress(*arguments)
         except self._errors as error:
-            raise self._translated(error) from error
+            raise self._translate_error(error) from error
         return output
 
     def _has_more(self, output: bytes) -> bool:
@@ -92,13 +94,13 @@ class Unpacker:
 
         bz2 and lzma buffer unprocessed input internally, whereas zlib returns it in `unconsumed_tail`.
         """
-        if hasattr(self._current, "needs_input"):
-            return not self._current.needs_input
-        return bool(self._current.unconsumed_tail) or len(output) == _ANSWER_BYTES
+        if hasattr(self._decompressor, "needs_input"):
+            return not self._decompressor.needs_input
+        return bool(self._decompressor.unconsumed_tail) or len(output) == _MAX_OUTPUT_BYTES
 
-    def _translated(self, error: Exception) -> EtcdDrError:
-        return broken_envelope(
-            self._subject, self._name, "unexpected data after the end of the stream" if self._members else error
+    def _translate_error(self, error: Exception) -> EtcdDrError:
+        return damaged_envelope_error(
+            self._subject, self._name, "unexpected data after the end of the stream" if self._frame_count else error
         )
 
 
@@ -116,14 +118,14 @@ class ZstdUnpacker(Unpacker):
         view = memoryview(data)
         for start in range(0, len(view), _ZSTD_SLICE_BYTES):
             piece: bytes | memoryview = view[start : start + _ZSTD_SLICE_BYTES]
-            if not self._is_between:  # fast path: the generic code would double the time per slice
+            if not self._is_between_frames:  # fast path: the generic code would double the time per slice
                 if output := self._decompress(piece):
                     yield output
-                if not self._current.eof:
+                if not self._decompressor.eof:
                     continue
-                self._is_between = True
-                self._members += 1
-                piece = self._without_padding(self._current.unused_data)
+                self._is_between_frames = True
+                self._frame_count += 1
+                piece = self._strip_padding(self._decompressor.unused_data)
             yield from super().feed(piece)
 
     def _drain(self, data: bytes | memoryview) -> Iterator[bytes]:
@@ -131,10 +133,10 @@ class ZstdUnpacker(Unpacker):
         if output:
             yield output
 
-    def _translated(self, error: Exception) -> EtcdDrError:
+    def _translate_error(self, error: Exception) -> EtcdDrError:
         message = str(error).removeprefix("zstd decompressor error: ")
-        if "Unknown frame descriptor" in message and self._members:
-            return super()._translated(error)
+        if "Unknown frame descriptor" in message and self._frame_count:
+            return super()._translate_error(error)
         if "too much memory" in message:
             return UnsupportedFormat(
                 f"cannot decompress the file: its zstd window is larger than {_ZSTD_WINDOW_BYTES >> 20} MiB",
@@ -151,7 +153,7 @@ class ZstdUnpacker(Unpacker):
                     "Decompress the file with zstd first:", ShellCommand("zstd --decompress -D DICTIONARY FILE")
                 ),
             )
-        return broken_envelope(self._subject, "zstd", message)
+        return damaged_envelope_error(self._subject, "zstd", message)
 
 
 def _make_stdlib_unpacker(subject: str, stage_name: str, compression: str) -> Unpacker:
@@ -165,11 +167,11 @@ def _make_stdlib_unpacker(subject: str, stage_name: str, compression: str) -> Un
 
         make_xz = partial(lzma.LZMADecompressor, lzma.FORMAT_XZ, memlimit=_XZ_MEMORY_BYTES)
         return Unpacker(subject, stage_name, make_xz, (lzma.LZMAError,))
-    make_zlib = partial(zlib.decompressobj, wbits=_ZLIB_FORMS[compression])
+    make_zlib = partial(zlib.decompressobj, wbits=_ZLIB_WBITS[compression])
     return Unpacker(subject, stage_name, make_zlib, (zlib.error,))
 
 
-class Part:
+class RangeExtractor:
     """Extracts one file from a streamed archive or other container.
 
     An archive's index may come last, so the file's location must be known in advance. The stage parameters specify its
@@ -181,20 +183,22 @@ class Part:
         start = parameters.get("start")
         size = parameters.get("bytes")
         if not isinstance(start, int) or not isinstance(size, int) or min(start, size) < 0:
-            raise broken_envelope(subject, stage.name, "the offset or size of the snapshot is missing or invalid")
+            raise damaged_envelope_error(
+                subject, stage.name, "the offset or size of the snapshot is missing or invalid"
+            )
         self._subject = subject
         self._name = stage.name
-        self._before = start
-        self._left = size
+        self._bytes_to_skip = start
+        self._remaining_bytes = size
         self._inflate: Unpacker | None = None
         if parameters.get("method") == "deflate":
             self._inflate = _make_stdlib_unpacker(subject, stage.name, "deflate")
 
     def feed(self, data: bytes | memoryview) -> Iterator[bytes]:
-        view = memoryview(data)[self._before :]
-        self._before = max(0, self._before - len(data))
-        piece = view[: self._left]
-        self._left -= len(piece)
+        view = memoryview(data)[self._bytes_to_skip :]
+        self._bytes_to_skip = max(0, self._bytes_to_skip - len(data))
+        piece = view[: self._remaining_bytes]
+        self._remaining_bytes -= len(piece)
         if not piece:
             return
         if self._inflate is None:
@@ -203,18 +207,20 @@ class Part:
             yield from self._inflate.feed(piece)
 
     def finish(self) -> None:
-        if self._left:
-            raise broken_envelope(
-                self._subject, self._name, f"unexpected end of file ({count(self._left, 'byte')} missing)"
+        if self._remaining_bytes:
+            raise damaged_envelope_error(
+                self._subject,
+                self._name,
+                f"unexpected end of file ({format_count(self._remaining_bytes, 'byte')} missing)",
             )
         if self._inflate is not None:
             self._inflate.finish()
 
 
-def unpacker(stage: StageFacts, subject: str) -> Unpacker | Part:
+def make_unpacker(stage: StageFacts, subject: str) -> Unpacker | RangeExtractor:
     """Create the unpacker for an encoding stage. Raises SnapshotDamaged if the stage parameters are invalid."""
-    if stage.name in _AROUND:
-        return Part(subject, stage)
+    if stage.name in _CONTAINER_STAGES:
+        return RangeExtractor(subject, stage)
     if stage.name == "zstd":
         return ZstdUnpacker(subject)
     return _make_stdlib_unpacker(subject, stage.name, stage.name)

@@ -17,23 +17,23 @@ from typing import Any
 
 import grpc
 
-from etcd_dr.adapters.etcd.connection import EVERY_KEY, PROBE_KEY, Deadline, MemberConnection
+from etcd_dr.adapters.etcd.connection import EVERY_KEY, PROBE_KEY, MemberConnection, RpcDeadline
 from etcd_dr.adapters.etcd.failures import is_connection_failure, is_too_large
 from etcd_dr.adapters.etcd.proto import rpc_pb2
-from etcd_dr.domain.protobuf import Malformed, signed, varint
+from etcd_dr.domain.protobuf import MalformedProtobuf, decode_varint, to_int64
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdDrError, EtcdError, MemberUnreachable, RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.etcd import ClusterPosition, ReceivedChanges
 
-MAX_ANSWER_BYTES = 32 << 20
+MAX_WATCH_RESPONSE_BYTES = 32 << 20
 """The size limit of a watch response, enough for a deletion of about 300,000 keys.
 
 Processing a response takes up to ten times its size in memory. Fragments fit within the limit, because they are bounded
 by etcd's request size limit (1.5 MB by default, with a recommended maximum of 10 MB).
 """
-_NEEDS_LEADER = (("hasleader", "true"),)  # etcd: api/v3rpc/rpctypes/metadatafields.go
-_FRAGMENT = 7
-_TOLD_ELSEWHERE = frozenset({2, _FRAGMENT})  # `watch_id` (always 0) and `fragment` need no full parse
+_REQUIRE_LEADER_METADATA = (("hasleader", "true"),)  # etcd: api/v3rpc/rpctypes/metadatafields.go
+_FRAGMENT_FIELD = 7
+_ROUTINE_FIELDS = frozenset({2, _FRAGMENT_FIELD})  # `watch_id` (always 0) and `fragment` need no full parse
 # Protobuf tags, which combine a field number and a wire type.
 _HEADER = 0x0A
 _WATCH_EVENTS = 0x5A
@@ -53,28 +53,28 @@ class GrpcChangeFeed:
     def __init__(self, connection: MemberConnection, *, since: int | None, deadline: float) -> None:
         self._connection = connection
         self._is_cancelled = False
-        self.opened = self.position(deadline=deadline)
-        if since is not None and since > self.opened.revision:
+        self.initial_position = self.position(deadline=deadline)
+        if since is not None and since > self.initial_position.revision:
             raise RevisionUnavailable(
-                f"the cluster was restored: its revision decreased from {since} to {self.opened.revision}",
+                f"the cluster was restored: its revision decreased from {since} to {self.initial_position.revision}",
                 subject=self.endpoint,
                 next_step="Take a new snapshot to restart the change log.",
-                context={"reason": "future", "revision": self.opened.revision},
+                context={"reason": "future", "revision": self.initial_position.revision},
             )
-        self._next = since if since is not None else self.opened.revision + 1
-        self._may_lack_next = since is not None
-        self._seconds = deadline
-        self._call = self._begin(in_parts=False)
+        self._next_revision = since if since is not None else self.initial_position.revision + 1
+        self._start_may_be_compacted = since is not None
+        self._timeout_seconds = deadline
+        self._call = self._start_watch(fragmented=False)
 
     @property
     def endpoint(self) -> str:
         return self._connection.endpoint
 
     def position(self, *, deadline: float) -> ClusterPosition:
-        shared_deadline = Deadline(deadline, monotonic=self._connection.monotonic)
+        shared_deadline = RpcDeadline(deadline, monotonic=self._connection.monotonic)
         request = rpc_pb2.RangeRequest(key=PROBE_KEY, count_only=True)
-        header = self._connection.request("Range", request, shared_deadline.left).header
-        status = self._status(shared_deadline.left)
+        header = self._connection.request("Range", request, shared_deadline.remaining_seconds).header
+        status = self._status(shared_deadline.remaining_seconds)
         return ClusterPosition(
             cluster_id=header.cluster_id,
             member_id=header.member_id,
@@ -108,8 +108,8 @@ class GrpcChangeFeed:
         try:
             yield from self._revisions()
         except grpc.RpcError as error:
-            raise self._explained(error) from error
-        except (Malformed, IndexError) as error:
+            raise self._translate_error(error) from error
+        except (MalformedProtobuf, IndexError) as error:
             raise EtcdError(
                 f"Watch request failed: invalid etcd response: {error}",
                 subject=self.endpoint,
@@ -119,27 +119,33 @@ class GrpcChangeFeed:
                 ),
                 context={"call": "Watch"},
             ) from error
-        raise self._cancelled() if self._is_cancelled else self._ended("the member closed the stream")
+        raise (
+            self._cancellation_error()
+            if self._is_cancelled
+            else self._watch_closed_error("the member closed the stream")
+        )
 
     def _revisions(self) -> Iterator[ReceivedChanges]:
         """Yield batches of changes, switching temporarily to a fragmented watch when a response is too large."""
         fragmented = False
         while True:
             try:
-                yield from self._received(until_whole=fragmented)
+                yield from self._read_watch(until_unfragmented=fragmented)
                 if not fragmented:
                     return
             except grpc.RpcError as error:
                 if not is_too_large(error):
                     raise
                 if fragmented:
-                    raise self._missing(f"the response exceeds {MAX_ANSWER_BYTES >> 20} MiB") from error
+                    raise self._missing_revision_error(
+                        f"the response exceeds {MAX_WATCH_RESPONSE_BYTES >> 20} MiB"
+                    ) from error
             fragmented = not fragmented
-            self._call = self._begin(in_parts=fragmented)
+            self._call = self._start_watch(fragmented=fragmented)
             if self._is_cancelled:
                 self._call.cancel()
 
-    def _received(self, *, until_whole: bool) -> Iterator[ReceivedChanges]:
+    def _read_watch(self, *, until_unfragmented: bool) -> Iterator[ReceivedChanges]:
         """Yield complete revisions from the current watch until it closes.
 
         If `until_unfragmented` is set, stop after the first response with events that was not split into fragments.
@@ -149,46 +155,50 @@ class GrpcChangeFeed:
         last_revision = 0
         was_fragment = False
         for response in self._call:
-            events, is_fragment = self._events_of(response)
+            events, is_fragment = self._extract_events(response)
             for revision, lease, event in events:
                 if revision == last_revision:
                     revisions[-1].append(event)
                 else:
-                    if revision != self._next + len(revisions):
-                        is_start_compacted = self._may_lack_next and not revisions and revision == self._next + 1
+                    if revision != self._next_revision + len(revisions):
+                        is_start_compacted = (
+                            self._start_may_be_compacted and not revisions and revision == self._next_revision + 1
+                        )
                         if not is_start_compacted:
-                            raise self._missing(f"the next revision received was {revision}", after=len(revisions))
-                        self._next = revision
+                            raise self._missing_revision_error(
+                                f"the next revision received was {revision}", after=len(revisions)
+                            )
+                        self._next_revision = revision
                     revisions.append([event])
                     last_revision = revision
                 if lease:
                     leases.add(lease)
             unfinished = revisions[-1:] if is_fragment else []
             if len(revisions) > len(unfinished):
-                first_revision = self._next
-                self._next = self._next + len(revisions) - len(unfinished)
-                self._may_lack_next = False
-                yield ReceivedChanges(first_revision, revisions[: self._next - first_revision], leases)
+                first_revision = self._next_revision
+                self._next_revision = self._next_revision + len(revisions) - len(unfinished)
+                self._start_may_be_compacted = False
+                yield ReceivedChanges(first_revision, revisions[: self._next_revision - first_revision], leases)
                 revisions = unfinished
                 leases = set()
-            if until_whole and events and not (is_fragment or was_fragment):
+            if until_unfragmented and events and not (is_fragment or was_fragment):
                 self._call.cancel()
                 return
             was_fragment = is_fragment
 
-    def _events_of(self, response: bytes) -> tuple[list[tuple[int, int, bytes]], bool]:
-        events, other_fields = cut_answer(response)
+    def _extract_events(self, response: bytes) -> tuple[list[tuple[int, int, bytes]], bool]:
+        events, other_fields = split_watch_response(response)
         if not other_fields:
             return events, False
-        if other_fields - _TOLD_ELSEWHERE:
-            self._judge(rpc_pb2.WatchResponse.FromString(response))
-        return events, _FRAGMENT in other_fields
+        if other_fields - _ROUTINE_FIELDS:
+            self._raise_if_terminated(rpc_pb2.WatchResponse.FromString(response))
+        return events, _FRAGMENT_FIELD in other_fields
 
-    def _judge(self, response: rpc_pb2.WatchResponse) -> None:
+    def _raise_if_terminated(self, response: rpc_pb2.WatchResponse) -> None:
         """Raise the appropriate error if the response reports that the watch was compacted or canceled."""
         if response.compact_revision:
             raise RevisionUnavailable(
-                f"revision {self._next} has been compacted (the member's history starts at revision "
+                f"revision {self._next_revision} has been compacted (the member's history starts at revision "
                 f"{response.compact_revision})",
                 subject=self.endpoint,
                 next_step="The compacted changes cannot be recorded. The operator will restart the change log from "
@@ -207,25 +217,27 @@ class GrpcChangeFeed:
                     ),
                     context={"call": "Watch"},
                 )
-            raise self._ended(response.cancel_reason or "the member closed the stream")
+            raise self._watch_closed_error(response.cancel_reason or "the member closed the stream")
 
-    def _begin(self, *, in_parts: bool) -> Any:
-        deadline = Deadline(self._seconds, monotonic=self._connection.monotonic)
+    def _start_watch(self, *, fragmented: bool) -> Any:
+        deadline = RpcDeadline(self._timeout_seconds, monotonic=self._connection.monotonic)
         create_request = rpc_pb2.WatchCreateRequest(
-            key=EVERY_KEY, range_end=EVERY_KEY, start_revision=self._next, fragment=in_parts
+            key=EVERY_KEY, range_end=EVERY_KEY, start_revision=self._next_revision, fragment=fragmented
         )
         request = rpc_pb2.WatchRequest(create_request=create_request)
         try:
             rpc = self._connection.call("Watch", deadline)
-            return rpc(request, metadata=(*self._connection.metadata(deadline), *_NEEDS_LEADER))
+            return rpc(request, metadata=(*self._connection.metadata(deadline), *_REQUIRE_LEADER_METADATA))
         except grpc.RpcError as error:
             raise self._connection.explain(error, call="Watch", deadline=deadline) from error
         except ValueError as error:
-            raise (self._cancelled() if self._is_cancelled else self._connection.closed("Watch")) from error
+            raise (
+                self._cancellation_error() if self._is_cancelled else self._connection.closed_error("Watch")
+            ) from error
 
-    def _explained(self, error: grpc.RpcError) -> EtcdDrError:
+    def _translate_error(self, error: grpc.RpcError) -> EtcdDrError:
         if self._is_cancelled or self._connection.is_closed:
-            return self._cancelled()
+            return self._cancellation_error()
         # A member that is shutting down closes the stream with CANCELLED.
         if is_connection_failure(error) or error.code() is grpc.StatusCode.CANCELLED:
             return MemberUnreachable(
@@ -237,11 +249,11 @@ class GrpcChangeFeed:
                 ),
                 context={"call": "Watch", "detail": (error.details() or "")[:300]},
             )
-        deadline = Deadline(0, monotonic=self._connection.monotonic)
+        deadline = RpcDeadline(0, monotonic=self._connection.monotonic)
         return self._connection.explain(error, call="Watch", deadline=deadline)
 
-    def _missing(self, reason: str, *, after: int = 0) -> RevisionUnavailable:
-        revision = self._next + after
+    def _missing_revision_error(self, reason: str, *, after: int = 0) -> RevisionUnavailable:
+        revision = self._next_revision + after
         return RevisionUnavailable(
             f"the watch did not deliver revision {revision}: {reason}",
             subject=self.endpoint,
@@ -253,7 +265,7 @@ class GrpcChangeFeed:
             context={"reason": "missing", "revision": revision},
         )
 
-    def _ended(self, reason: str) -> EtcdError:
+    def _watch_closed_error(self, reason: str) -> EtcdError:
         return EtcdError(
             f"Watch request failed: {reason}",
             subject=self.endpoint,
@@ -261,11 +273,11 @@ class GrpcChangeFeed:
             context={"call": "Watch"},
         )
 
-    def _cancelled(self) -> Cancelled:
+    def _cancellation_error(self) -> Cancelled:
         return Cancelled("the watch was canceled", subject=self.endpoint)
 
 
-def cut_answer(raw: bytes) -> tuple[list[tuple[int, int, bytes]], frozenset[int]]:
+def split_watch_response(raw: bytes) -> tuple[list[tuple[int, int, bytes]], frozenset[int]]:
     """Split a serialized `WatchResponse` into events without fully parsing it.
 
     Returns a (revision, lease ID, bytes) tuple for each event, and the numbers of all other fields except the header.
@@ -281,13 +293,13 @@ def cut_answer(raw: bytes) -> tuple[list[tuple[int, int, bytes]], frozenset[int]
         offset += 2
         if tag & 7 == 0:
             if size >= 0x80:
-                _, offset = varint(raw, offset - 1)
+                _, offset = decode_varint(raw, offset - 1)
             other_fields.append(tag >> 3)
             continue
         if tag & 7 != 2 or tag >= 0x80:
-            raise Malformed(f"unexpected protobuf tag {tag}")
+            raise MalformedProtobuf(f"unexpected protobuf tag {tag}")
         if size >= 0x80:
-            size, offset = varint(raw, offset - 1)
+            size, offset = decode_varint(raw, offset - 1)
         start = offset
         offset = offset + size
         if tag == _WATCH_EVENTS:
@@ -295,7 +307,7 @@ def cut_answer(raw: bytes) -> tuple[list[tuple[int, int, bytes]], frozenset[int]
         elif tag != _HEADER:
             other_fields.append(tag >> 3)
     if offset != end:
-        raise Malformed(f"the message is truncated at byte {end}")
+        raise MalformedProtobuf(f"the message is truncated at byte {end}")
     return events, frozenset(other_fields)
 
 
@@ -304,17 +316,17 @@ def _revision_and_lease(raw: bytes, offset: int) -> tuple[int, int]:  # noqa: C9
     if raw[offset] == _TYPE:
         offset += 2
     if raw[offset] != _KV:
-        raise Malformed("an event has no key")
+        raise MalformedProtobuf("an event has no key")
     size = raw[offset + 1]
     offset = offset + 2
     if size >= 0x80:
-        size, offset = varint(raw, offset - 1)
+        size, offset = decode_varint(raw, offset - 1)
     end = offset + size
     if raw[offset] == _KEY:
         size = raw[offset + 1]
         offset = offset + 2
         if size >= 0x80:
-            size, offset = varint(raw, offset - 1)
+            size, offset = decode_varint(raw, offset - 1)
         offset += size
     if raw[offset] == _CREATED:
         offset += 1
@@ -322,8 +334,8 @@ def _revision_and_lease(raw: bytes, offset: int) -> tuple[int, int]:  # noqa: C9
             offset += 1
         offset += 1
     if raw[offset] != _MODIFIED:
-        raise Malformed("an event has no revision")
-    revision, offset = varint(raw, offset + 1)
+        raise MalformedProtobuf("an event has no revision")
+    revision, offset = decode_varint(raw, offset + 1)
     if offset < end and raw[offset] == _VERSION:
         offset += 1
         while raw[offset] >= 0x80:
@@ -333,8 +345,8 @@ def _revision_and_lease(raw: bytes, offset: int) -> tuple[int, int]:  # noqa: C9
         size = raw[offset + 1]
         offset = offset + 2
         if size >= 0x80:
-            size, offset = varint(raw, offset - 1)
+            size, offset = decode_varint(raw, offset - 1)
         offset += size
     if offset < end and raw[offset] == _LEASE:
-        return revision, signed(varint(raw, offset + 1)[0])
+        return revision, to_int64(decode_varint(raw, offset + 1)[0])
     return revision, 0

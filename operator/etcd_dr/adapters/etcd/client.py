@@ -11,25 +11,25 @@ from contextlib import closing, contextmanager
 
 import grpc
 
-from etcd_dr.adapters.etcd.changes import MAX_ANSWER_BYTES, GrpcChangeFeed
+from etcd_dr.adapters.etcd.changes import MAX_WATCH_RESPONSE_BYTES, GrpcChangeFeed
 from etcd_dr.adapters.etcd.connection import (
     EVERY_KEY,
     MAX_MESSAGE_BYTES,
     PROBE_KEY,
-    Deadline,
     MemberConnection,
     Metadata,
+    RpcDeadline,
 )
 from etcd_dr.adapters.etcd.failures import (
-    behind_proxy,
     is_connection_failure,
-    is_for_voters,
-    is_out_of_time,
+    is_deadline_exceeded,
+    is_rejected_by_learner,
+    proxy_error,
 )
 from etcd_dr.adapters.etcd.history import MAX_HISTORY_BYTES, MemberHistory
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.etcd.snapshot_stream import GrpcSnapshotStream
-from etcd_dr.adapters.member_routing import members_in_pods
+from etcd_dr.adapters.member_routing import statefulset_members
 from etcd_dr.config.connections import EtcdSection
 from etcd_dr.domain.cluster import Alarm, KeyCount, Member, MemberList, MemberStatus
 from etcd_dr.domain.database import HashKv
@@ -41,12 +41,12 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock
 
 
-class _Client:
+class _GrpcEtcdClient:
     """The base class for clients that own a connection to one member."""
 
     def __init__(self, connection: MemberConnection) -> None:
         self._connection = connection
-        self._ask = connection.request
+        self._request = connection.request
 
     @property
     def endpoint(self) -> str:
@@ -59,15 +59,15 @@ class _Client:
         self._connection.close()
 
     def _range(self, request: rpc_pb2.RangeRequest, deadline: float) -> rpc_pb2.RangeResponse:
-        response: rpc_pb2.RangeResponse = self._ask("Range", request, deadline)
+        response: rpc_pb2.RangeResponse = self._request("Range", request, deadline)
         return response
 
 
-class GrpcEtcdMember(_Client):
+class GrpcEtcdMember(_GrpcEtcdClient):
     """A read-only gRPC client for one etcd member."""
 
     def status(self, *, deadline: float) -> MemberStatus:
-        response: rpc_pb2.StatusResponse = self._ask("Status", rpc_pb2.StatusRequest(), deadline)
+        response: rpc_pb2.StatusResponse = self._request("Status", rpc_pb2.StatusRequest(), deadline)
         return MemberStatus(
             cluster_id=response.header.cluster_id,
             member_id=response.header.member_id,
@@ -89,16 +89,16 @@ class GrpcEtcdMember(_Client):
 
     def member_list(self, *, linearizable: bool, deadline: float) -> MemberList:
         request = rpc_pb2.MemberListRequest(linearizable=linearizable)
-        response: rpc_pb2.MemberListResponse = self._ask("MemberList", request, deadline)
+        response: rpc_pb2.MemberListResponse = self._request("MemberList", request, deadline)
         if any(not row.ID for row in response.members):
             # With --advertise-client-url, the proxy lists itself or its peers, without IDs (grpcproxy/cluster.go).
-            raise behind_proxy(self.endpoint, call="MemberList")
-        members = sorted((_member(row) for row in response.members), key=lambda member: member.id)
+            raise proxy_error(self.endpoint, call="MemberList")
+        members = sorted((_to_member(row) for row in response.members), key=lambda member: member.id)
         return MemberList(cluster_id=response.header.cluster_id, members=tuple(members))
 
     def alarms(self, *, deadline: float) -> tuple[Alarm, ...]:
         request = rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.GET)
-        response: rpc_pb2.AlarmResponse = self._ask("Alarm", request, deadline)
+        response: rpc_pb2.AlarmResponse = self._request("Alarm", request, deadline)
         kinds = {number: name for name, number in rpc_pb2.AlarmType.items()}
         return tuple(Alarm(row.memberID, kinds.get(row.alarm, f"UNKNOWN-{row.alarm}")) for row in response.alarms)
 
@@ -109,10 +109,10 @@ class GrpcEtcdMember(_Client):
         member is down.
         """
         request = rpc_pb2.DowngradeRequest(action=rpc_pb2.DowngradeRequest.VALIDATE, version=minor)
-        self._ask("Downgrade", request, deadline)
+        self._request("Downgrade", request, deadline)
 
     def hash_kv(self, *, revision: int, deadline: float) -> HashKv:
-        response: rpc_pb2.HashKVResponse = self._ask("HashKV", rpc_pb2.HashKVRequest(revision=revision), deadline)
+        response: rpc_pb2.HashKVResponse = self._request("HashKV", rpc_pb2.HashKVRequest(revision=revision), deadline)
         # etcd 3.6 reports the hashed revision. Older versions hash the requested revision. For revision 0, they hash
         # the revision in the header, which is read under the same lock (etcd: kvstore.go, HashByRev).
         hashed_revision = response.hash_revision or revision or response.header.revision
@@ -143,13 +143,13 @@ class GrpcEtcdMember(_Client):
         return GrpcSnapshotStream(self._connection, stall_deadline=stall_deadline, total_deadline=total_deadline)
 
 
-class GrpcEtcdAdmin(_Client):
+class GrpcEtcdAdmin(_GrpcEtcdClient):
     """A gRPC client for requests that modify an etcd cluster."""
 
     def add_learner(self, peer_urls: Sequence[str], *, deadline: float) -> Member:
         request = rpc_pb2.MemberAddRequest(peerURLs=list(peer_urls), isLearner=True)
         try:
-            response: rpc_pb2.MemberAddResponse = self._ask("MemberAdd", request, deadline)
+            response: rpc_pb2.MemberAddResponse = self._request("MemberAdd", request, deadline)
         except EtcdError as error:
             if error.context.get("reason") != "not-found":
                 raise
@@ -162,16 +162,16 @@ class GrpcEtcdAdmin(_Client):
                 next_step="Wait one second and add the member again to get a different ID.",
                 context={**error.context, "reason": "id-removed"},
             ) from error
-        return _member(response.member)
+        return _to_member(response.member)
 
     def promote(self, member_id: int, *, deadline: float) -> None:
-        self._ask("MemberPromote", rpc_pb2.MemberPromoteRequest(ID=member_id), deadline)
+        self._request("MemberPromote", rpc_pb2.MemberPromoteRequest(ID=member_id), deadline)
 
     def remove_member(self, member_id: int, *, deadline: float) -> None:
-        self._ask("MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member_id), deadline)
+        self._request("MemberRemove", rpc_pb2.MemberRemoveRequest(ID=member_id), deadline)
 
     def update_member(self, member_id: int, peer_urls: Sequence[str], *, deadline: float) -> None:
-        self._ask("MemberUpdate", rpc_pb2.MemberUpdateRequest(ID=member_id, peerURLs=peer_urls), deadline)
+        self._request("MemberUpdate", rpc_pb2.MemberUpdateRequest(ID=member_id, peerURLs=peer_urls), deadline)
 
     def disarm(self, alarm: Alarm, *, deadline: float) -> None:
         if alarm.kind not in ("NOSPACE", "CORRUPT"):
@@ -187,20 +187,20 @@ class GrpcEtcdAdmin(_Client):
         request = rpc_pb2.AlarmRequest(
             action=rpc_pb2.AlarmRequest.DEACTIVATE, memberID=alarm.member_id, alarm=alarm.kind
         )
-        self._ask("Alarm", request, deadline)
+        self._request("Alarm", request, deadline)
 
     def compact(self, revision: int, *, deadline: float) -> None:
         try:
-            self._ask("Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True), deadline)
+            self._request("Compact", rpc_pb2.CompactionRequest(revision=revision, physical=True), deadline)
         except RevisionUnavailable as error:
             if error.context.get("reason") != "compacted":
                 raise
 
     def defragment(self, *, deadline: float) -> None:
-        self._ask("Defragment", rpc_pb2.DefragmentRequest(), deadline)
+        self._request("Defragment", rpc_pb2.DefragmentRequest(), deadline)
 
     def put(self, key: bytes, value: bytes, *, deadline: float) -> int:
-        response: rpc_pb2.PutResponse = self._ask("Put", rpc_pb2.PutRequest(key=key, value=value), deadline)
+        response: rpc_pb2.PutResponse = self._request("Put", rpc_pb2.PutRequest(key=key, value=value), deadline)
         return response.header.revision
 
     def get(self, key: bytes, *, deadline: float) -> bytes | None:
@@ -208,12 +208,12 @@ class GrpcEtcdAdmin(_Client):
         return response.kvs[0].value if response.kvs else None
 
     def delete(self, key: bytes, *, deadline: float) -> None:
-        self._ask("DeleteRange", rpc_pb2.DeleteRangeRequest(key=key), deadline)
+        self._request("DeleteRange", rpc_pb2.DeleteRangeRequest(key=key), deadline)
 
     def delete_unchanged(self, key: bytes, revision: int, *, deadline: float) -> bool:
         unchanged = rpc_pb2.Compare(target=rpc_pb2.Compare.MOD, key=key, mod_revision=revision)
         delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key))
-        response: rpc_pb2.TxnResponse = self._ask(
+        response: rpc_pb2.TxnResponse = self._request(
             "Txn", rpc_pb2.TxnRequest(compare=[unchanged], success=[delete]), deadline
         )
         return response.succeeded
@@ -241,7 +241,7 @@ class GrpcEtcdConnector:
     def __init__(self, section: EtcdSection, *, clock: Clock) -> None:
         self._section = section
         self._clock = clock
-        self._pods = members_in_pods(section)
+        self._pods = statefulset_members(section)
 
     @property
     def endpoints(self) -> Sequence[str]:
@@ -251,7 +251,7 @@ class GrpcEtcdConnector:
         """Return a read-only client that connects on first use. Raises ConfigError if the settings are invalid."""
         return GrpcEtcdMember(self._open(endpoint))
 
-    def administer(self, endpoint: str) -> GrpcEtcdAdmin:
+    def connect_admin(self, endpoint: str) -> GrpcEtcdAdmin:
         """Return an admin client that connects on first use. Raises ConfigError if the settings are invalid."""
         return GrpcEtcdAdmin(self._open(endpoint))
 
@@ -262,9 +262,9 @@ class GrpcEtcdConnector:
             yield MemberHistory(connection, deadline=deadline)
 
     @contextmanager
-    def follow(self, endpoint: str, *, since: int | None, deadline: float) -> Iterator[GrpcChangeFeed]:
+    def open_feed(self, endpoint: str, *, since: int | None, deadline: float) -> Iterator[GrpcChangeFeed]:
         """Open a feed of key changes that starts at revision `since`, or at the next revision if `since` is None."""
-        with closing(self._open(endpoint, max_message_bytes=MAX_ANSWER_BYTES)) as connection:
+        with closing(self._open(endpoint, max_message_bytes=MAX_WATCH_RESPONSE_BYTES)) as connection:
             feed = GrpcChangeFeed(connection, since=since, deadline=deadline)
             try:
                 yield feed
@@ -276,27 +276,31 @@ class GrpcEtcdConnector:
             self._section,
             endpoint,
             clock=self._clock,
-            log_in_elsewhere=lambda deadline: self._log_in_at_voter(deadline, but=endpoint),
+            log_in_elsewhere=lambda deadline: self._log_in_at_voter(deadline, exclude=endpoint),
             max_message_bytes=max_message_bytes,
         )
 
-    def _log_in_at_voter(self, deadline: Deadline, *, but: str) -> Metadata | None:
+    def _log_in_at_voter(self, deadline: RpcDeadline, *, exclude: str) -> Metadata | None:
         """Authenticate with the first reachable voting member other than `exclude`, or return None if there is none.
 
         Raises grpc.RpcError if the credentials are rejected.
         """
-        candidates = [endpoint for endpoint in self.endpoints if endpoint != but]
+        candidates = [endpoint for endpoint in self.endpoints if endpoint != exclude]
         for remaining_count in range(len(candidates), 0, -1):
             with closing(self._open(candidates[-remaining_count])) as voter:
                 try:
-                    return voter.log_in(Deadline(deadline.left / remaining_count, monotonic=self._clock.monotonic))
+                    return voter.log_in(
+                        RpcDeadline(deadline.remaining_seconds / remaining_count, monotonic=self._clock.monotonic)
+                    )
                 except grpc.RpcError as error:
-                    if not (is_connection_failure(error) or is_out_of_time(error) or is_for_voters(error)):
+                    if not (
+                        is_connection_failure(error) or is_deadline_exceeded(error) or is_rejected_by_learner(error)
+                    ):
                         raise
         return None
 
 
-def _member(row: rpc_pb2.Member) -> Member:
+def _to_member(row: rpc_pb2.Member) -> Member:
     return Member(
         id=row.ID,
         name=row.name,

@@ -32,30 +32,36 @@ import grpc.experimental
 from google.protobuf.message_factory import GetMessageClass
 
 from etcd_dr import __version__
-from etcd_dr.adapters.connections import Endpoint, TlsMaterial, password_of, read_tls_material, trusting_context
+from etcd_dr.adapters.connections import (
+    Endpoint,
+    TlsMaterial,
+    create_verifying_context,
+    read_configured_password,
+    read_tls_material,
+)
 from etcd_dr.adapters.etcd.diagnosis import explain_connection
 from etcd_dr.adapters.etcd.failures import (
-    behind_proxy,
-    is_auth_off,
+    is_auth_disabled,
     is_connection_failure,
-    is_for_voters,
+    is_deadline_exceeded,
     is_from_grpc_proxy,
-    is_out_of_time,
+    is_rejected_by_learner,
     is_stale_token,
     is_tls_failure,
+    proxy_error,
     translate,
-    wrong_member,
+    wrong_member_error,
 )
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.adapters.etcd.relay import TlsRelay
-from etcd_dr.adapters.member_routing import as_now, locate
+from etcd_dr.adapters.member_routing import resolve_endpoint, resolve_etcd_settings
 from etcd_dr.config.connections import EtcdSection
-from etcd_dr.domain.text import host_and_port
+from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import AccessDenied, EtcdDrError, EtcdError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock
 
-_CONNECTIONS = 3
+_MAX_CONNECTION_ATTEMPTS = 3
 # A load balancer that selects one of five members at random misses a given member 32 times in 0.08% of all cases.
 _PINNING_ATTEMPTS = 32
 # A service mesh can load-balance requests within a connection. This is detectable only by comparing several responses.
@@ -65,15 +71,15 @@ PROBE_KEY = b"health"
 """The key that `etcdctl endpoint health` reads, so that existing health-check roles also work for etcd-dr."""
 EVERY_KEY = b"\0"
 """The lowest possible key. As a range end, it means that the range is unbounded (etcd: clientv3, WithFromKey)."""
-_QUESTIONS = frozenset({"Status", "MemberList", "HashKV", "Range"})
+_READ_ONLY_CALLS = frozenset({"Status", "MemberList", "HashKV", "Range"})
 """Read-only RPCs, which are safe to retry."""
 # Bounds on the timeout for diagnosing a failed connection. The minimum applies even if the deadline has expired.
-_SHORTEST_DIAGNOSIS_SECONDS = 0.5
-_LONGEST_DIAGNOSIS_SECONDS = 3.0
+_MIN_DIAGNOSIS_SECONDS = 0.5
+_MAX_DIAGNOSIS_SECONDS = 3.0
 # Snapshot messages are 32 KiB (etcd: maintenance.go, Snapshot), and other ordinary responses are smaller. This limit
 # bounds memory use if the server sends something unexpected.
 MAX_MESSAGE_BYTES = 4 << 20
-_OPTIONS: list[tuple[str, int | str]] = [
+_CHANNEL_OPTIONS: list[tuple[str, int | str]] = [
     ("grpc.primary_user_agent", f"etcd-dr/{__version__}"),
     # By default, channels share connections and backoff state, so one failure could affect a later channel that uses
     # different certificates.
@@ -112,7 +118,7 @@ class MemberChannel:
     """
 
     def __init__(self, channel: grpc.Channel) -> None:
-        self.greet = channel.unary_unary("/grpc.health.v1.Health/Check")
+        self.health_check = channel.unary_unary("/grpc.health.v1.Health/Check")
         self.close = channel.close
         self.is_proxy = False
         self.verified_member_id: int | None = None
@@ -127,7 +133,7 @@ class MemberChannel:
         self.calls["OpenWatch"] = channel.stream_stream("/etcdserverpb.Watch/Watch", encode)
 
 
-class Dialler:
+class ChannelDialer:
     """Opens and owns the gRPC channels to one address. `open_channel` must return a new, independent channel.
 
     A load balancer, Service or DNS name may route to several members, so up to three connections are attempted:
@@ -152,12 +158,12 @@ class Dialler:
     def dial(self, seconds: float) -> MemberChannel:
         """Return a channel on which the server responded within `seconds`, or raise the first grpc.RpcError."""
         first_failure: grpc.RpcError | None = None
-        for _ in range(_CONNECTIONS):
+        for _ in range(_MAX_CONNECTION_ATTEMPTS):
             channel = self._open()
             try:
-                channel.greet(b"", timeout=min(seconds, self._dial_seconds / _CONNECTIONS))
+                channel.health_check(b"", timeout=min(seconds, self._dial_seconds / _MAX_CONNECTION_ATTEMPTS))
             except grpc.RpcError as failure:
-                if is_out_of_time(failure):
+                if is_deadline_exceeded(failure):
                     return self._race(channel, seconds)
                 if not is_connection_failure(failure):
                     channel.is_proxy = is_from_grpc_proxy(failure)
@@ -199,28 +205,28 @@ class Dialler:
 
         If the original channel fails, the dial timeout has expired and its error is raised.
         """
-        stagger_seconds = self._dial_seconds / _CONNECTIONS
+        stagger_seconds = self._dial_seconds / _MAX_CONNECTION_ATTEMPTS
         ends_at = self._monotonic() + seconds - min(seconds, stagger_seconds)
         completed: SimpleQueue[tuple[MemberChannel, Any]] = SimpleQueue()
         running: set[MemberChannel] = set()
 
         def start_health_check(channel: MemberChannel) -> None:
             running.add(channel)
-            call = channel.greet.future(b"", timeout=max(0.0, ends_at - self._monotonic()))
+            call = channel.health_check.future(b"", timeout=max(0.0, ends_at - self._monotonic()))
             call.add_done_callback(lambda done: completed.put((channel, done)))
 
         start_health_check(original)
         attempts = 1
         while True:
-            if attempts < _CONNECTIONS:
+            if attempts < _MAX_CONNECTION_ATTEMPTS:
                 start_health_check(self._open())
                 attempts += 1
             try:
-                channel, call = completed.get(timeout=stagger_seconds if attempts < _CONNECTIONS else None)
+                channel, call = completed.get(timeout=stagger_seconds if attempts < _MAX_CONNECTION_ATTEMPTS else None)
             except Empty:
                 continue
             running.discard(channel)
-            if call.code() is grpc.StatusCode.OK or not (is_connection_failure(call) or is_out_of_time(call)):
+            if call.code() is grpc.StatusCode.OK or not (is_connection_failure(call) or is_deadline_exceeded(call)):
                 for other in running:
                     self.drop(other)
                 channel.is_proxy = is_from_grpc_proxy(call)
@@ -234,7 +240,7 @@ class Dialler:
 
 def _needs_relay(endpoint: Endpoint, material: TlsMaterial | None) -> bool:
     """Return whether gRPC cannot make the connection itself. In that case the relay also handles TLS."""
-    return endpoint.tunnel is not None or (material is not None and material.trusts_anyone)
+    return endpoint.tunnel is not None or (material is not None and material.skips_verification)
 
 
 def open_channel(
@@ -249,10 +255,10 @@ def open_channel(
     `material` is None for an `http://` endpoint. If `relay_target` is set, the channel connects to that socket instead
     of the endpoint.
     """
-    target = relay_target or f"dns:///{host_and_port(endpoint.alias or endpoint.host, endpoint.port)}"
+    target = relay_target or f"dns:///{join_host_port(endpoint.alias or endpoint.host, endpoint.port)}"
     # gRPC also uses the minimum reconnect backoff as the connection timeout. The value must fit in a C int.
     options = [
-        *_OPTIONS,
+        *_CHANNEL_OPTIONS,
         ("grpc.min_reconnect_backoff_ms", min(round(1000 * dial_seconds), 2**31 - 1)),
         ("grpc.max_receive_message_length", max_message_bytes),
     ]
@@ -279,7 +285,7 @@ def open_channel(
     return grpc.secure_channel(target, credentials, options=[*options, *name_options])
 
 
-class Deadline:
+class RpcDeadline:
     """A timeout that starts at construction and can be shared by several calls."""
 
     def __init__(self, seconds: float, *, monotonic: Callable[[], float]) -> None:
@@ -288,12 +294,12 @@ class Deadline:
         self._ends_at = monotonic() + seconds
 
     @property
-    def left(self) -> float:
+    def remaining_seconds(self) -> float:
         """The time until the deadline, or zero if it has passed."""
         return max(0.0, self._ends_at - self._monotonic())
 
 
-class _Waited(grpc.RpcError):  # type: ignore[misc]  # gRPC has no types
+class _DialWaitTimeout(grpc.RpcError):  # type: ignore[misc]  # gRPC has no types
     """The deadline expired while waiting for another thread to connect."""
 
     def code(self) -> grpc.StatusCode:
@@ -317,7 +323,7 @@ class MemberConnection:
         endpoint: str,
         *,
         clock: Clock,
-        log_in_elsewhere: Callable[[Deadline], Metadata | None] = lambda _: None,
+        log_in_elsewhere: Callable[[RpcDeadline], Metadata | None] = lambda _: None,
         max_message_bytes: int = MAX_MESSAGE_BYTES,
     ) -> None:
         self.endpoint = endpoint
@@ -325,31 +331,31 @@ class MemberConnection:
         self._now = clock.now
         self.is_closed = False
 
-        resolved_section = as_now(section)
-        self._place = locate(section, endpoint)
+        resolved_section = resolve_etcd_settings(section)
+        self._resolved_endpoint = resolve_endpoint(section, endpoint)
         section = resolved_section
-        material = read_tls_material(section) if self._place.uses_tls else None
+        material = read_tls_material(section) if self._resolved_endpoint.uses_tls else None
         self._material = material
         self._login = None
         if section.username is not None:
-            self._login = rpc_pb2.AuthenticateRequest(name=section.username, password=password_of(section))
+            self._login = rpc_pb2.AuthenticateRequest(name=section.username, password=read_configured_password(section))
         self._log_in_elsewhere = log_in_elsewhere
 
         dial_seconds = section.dial_timeout.total_seconds()
         self._dial_seconds = dial_seconds
         self._max_message_bytes = max_message_bytes
         context = None
-        if material is not None and _needs_relay(self._place, material):
-            context = trusting_context(material, protocols=("h2",))
-        self._relay = TlsRelay(self._place, context, name=section.server_name, dial_seconds=dial_seconds)
-        self._dialler = Dialler(self._open_channel, dial_seconds=dial_seconds, monotonic=self.monotonic)
+        if material is not None and _needs_relay(self._resolved_endpoint, material):
+            context = create_verifying_context(material, protocols=("h2",))
+        self._relay = TlsRelay(self._resolved_endpoint, context, name=section.server_name, dial_seconds=dial_seconds)
+        self._dialer = ChannelDialer(self._open_channel, dial_seconds=dial_seconds, monotonic=self.monotonic)
         self._pinned_member_id: int | None = None
-        self._pinning = threading.Lock()
-        self._dialling = threading.Lock()
+        self._pin_lock = threading.Lock()
+        self._dial_lock = threading.Lock()
         self._channel: MemberChannel | None = None
         self._failures: list[grpc.RpcError] = []
         self._metadata: Metadata | None = None
-        self._lock = threading.Lock()
+        self._auth_lock = threading.Lock()
 
     @property
     def is_proxy(self) -> bool:
@@ -362,18 +368,18 @@ class MemberConnection:
 
         Changing the pinned member cancels requests that are in progress.
         """
-        with self._dialling:
+        with self._dial_lock:
             if self._pinned_member_id == member_id:
                 return
             self._pinned_member_id = member_id
             channel = self._channel
             self._channel = None
         if channel is not None:
-            self._dialler.drop(channel)
+            self._dialer.drop(channel)
 
     def request(self, call: str, request: Any, deadline_seconds: float) -> Any:
         """Send a unary request to the RPC named `call` and return the response. Failures raise etcd-dr errors."""
-        deadline = Deadline(deadline_seconds, monotonic=self.monotonic)
+        deadline = RpcDeadline(deadline_seconds, monotonic=self.monotonic)
         try:
             response = self._send(call, request, deadline)
         except grpc.RpcError as error:
@@ -381,22 +387,25 @@ class MemberConnection:
         except ValueError as error:
             # gRPC raises ValueError for a closed channel. The request cannot be the cause, because it was validated
             # when it was built.
-            raise self.closed(call) from error
-        if call in _QUESTIONS and self._pinned_member_id not in (None, response.header.member_id):
-            raise behind_proxy(self.endpoint, call=call)
+            raise self.closed_error(call) from error
+        if call in _READ_ONLY_CALLS and self._pinned_member_id not in (None, response.header.member_id):
+            raise proxy_error(self.endpoint, call=call)
         return response
 
-    def _send(self, call: str, request: Any, deadline: Deadline) -> Any:
+    def _send(self, call: str, request: Any, deadline: RpcDeadline) -> Any:
         rpc = self.call(call, deadline)
         metadata = self.metadata(deadline)
         try:
-            return rpc(request, timeout=deadline.left, metadata=metadata)
+            return rpc(request, timeout=deadline.remaining_seconds, metadata=metadata)
         except grpc.RpcError as error:
-            if not (self.can_renew(error, metadata) or (self._has_lost(rpc, error) and call in _QUESTIONS)):
+            if not (
+                self.discard_stale_token(error, metadata)
+                or (self._discard_if_disconnected(rpc, error) and call in _READ_ONLY_CALLS)
+            ):
                 raise
-        return self.call(call, deadline)(request, timeout=deadline.left, metadata=self.metadata(deadline))
+        return self.call(call, deadline)(request, timeout=deadline.remaining_seconds, metadata=self.metadata(deadline))
 
-    def call(self, name: str, deadline: Deadline) -> Any:
+    def call(self, name: str, deadline: RpcDeadline) -> Any:
         """Return the callable for an RPC, connecting first if necessary.
 
         Raises grpc.RpcError if connecting fails, ValueError if the connection is closed, and EtcdError if the pinned
@@ -405,14 +414,14 @@ class MemberConnection:
         # Authenticate bypasses pinning, because the Status check can require a token. Tokens are valid on every member.
         if self._pinned_member_id is None or name == "Authenticate":
             return self._connect(deadline).calls[name]
-        if not self._pinning.acquire(timeout=deadline.left):
-            raise _Waited
+        if not self._pin_lock.acquire(timeout=deadline.remaining_seconds):
+            raise _DialWaitTimeout
         try:
             return self._connect_to_member(self._pinned_member_id, name, deadline).calls[name]
         finally:
-            self._pinning.release()
+            self._pin_lock.release()
 
-    def _connect_to_member(self, member_id: int, call: str, deadline: Deadline) -> MemberChannel:
+    def _connect_to_member(self, member_id: int, call: str, deadline: RpcDeadline) -> MemberChannel:
         """Reconnect until the member with this ID responds, and return that channel."""
         other_ids: set[int] = set()
         for _ in range(_PINNING_ATTEMPTS):
@@ -422,7 +431,7 @@ class MemberConnection:
                     return channel
                 responder_id = self._identify(channel, call, deadline)
             except grpc.RpcError as error:
-                if other_ids and is_out_of_time(error):
+                if other_ids and is_deadline_exceeded(error):
                     break
                 raise
             if responder_id == member_id:
@@ -430,63 +439,65 @@ class MemberConnection:
                 return channel
             other_ids.add(responder_id)
             self._discard(channel)
-        raise wrong_member(self.endpoint, call=call, member_id=member_id, other_ids=other_ids)
+        raise wrong_member_error(self.endpoint, call=call, member_id=member_id, other_ids=other_ids)
 
-    def _identify(self, channel: MemberChannel, call: str, deadline: Deadline) -> int:
+    def _identify(self, channel: MemberChannel, call: str, deadline: RpcDeadline) -> int:
         """Return the ID of the member on a channel. Raises EtcdError if a proxy distributes the channel's requests."""
         if channel.is_proxy:
-            raise behind_proxy(self.endpoint, call=call)
+            raise proxy_error(self.endpoint, call=call)
         member_ids = {self._request_member_id(channel, deadline) for _ in range(_IDENTITY_CHECKS)}
         if len(member_ids) > 1:
-            raise behind_proxy(self.endpoint, call=call)
+            raise proxy_error(self.endpoint, call=call)
         return member_ids.pop()
 
-    def _request_member_id(self, channel: MemberChannel, deadline: Deadline) -> int:
+    def _request_member_id(self, channel: MemberChannel, deadline: RpcDeadline) -> int:
         status = partial(channel.calls["Status"], rpc_pb2.StatusRequest())
         metadata: Metadata = ()
         try:
             metadata = self.metadata(deadline)
-            response = status(timeout=deadline.left, metadata=metadata)
+            response = status(timeout=deadline.remaining_seconds, metadata=metadata)
         except grpc.RpcError as error:
             if is_connection_failure(error):
                 self._discard(channel)
-            if not self.can_renew(error, metadata):
+            if not self.discard_stale_token(error, metadata):
                 raise
-            response = status(timeout=deadline.left, metadata=self.metadata(deadline))
+            response = status(timeout=deadline.remaining_seconds, metadata=self.metadata(deadline))
         return int(response.header.member_id)
 
-    def _connect(self, deadline: Deadline) -> MemberChannel:
+    def _connect(self, deadline: RpcDeadline) -> MemberChannel:
         """Return the current channel, or a new one. Concurrent callers share the result, including a failure."""
         known_failures = len(self._failures)
-        if not self._dialling.acquire(timeout=deadline.left):
-            raise _Waited
+        if not self._dial_lock.acquire(timeout=deadline.remaining_seconds):
+            raise _DialWaitTimeout
         try:
             if self._channel is None:
                 if len(self._failures) > known_failures:
                     raise self._failures[-1]
                 try:
-                    self._channel = self._dialler.dial(deadline.left)
+                    self._channel = self._dialer.dial(deadline.remaining_seconds)
                 except grpc.RpcError as failure:
                     self._failures.append(failure)
                     raise
             return self._channel
         finally:
-            self._dialling.release()
+            self._dial_lock.release()
 
     def _open_channel(self) -> grpc.Channel:
         is_pinned = self._pinned_member_id is not None
         relay_target = None
-        if is_pinned or _needs_relay(self._place, self._material):
+        if is_pinned or _needs_relay(self._resolved_endpoint, self._material):
             relay_target = self._relay.listen(is_single_use=is_pinned)
-        return open_channel(self._place, self._material, relay_target, self._dial_seconds, self._max_message_bytes)
+        return open_channel(
+            self._resolved_endpoint, self._material, relay_target, self._dial_seconds, self._max_message_bytes
+        )
 
     def _discard(self, channel: MemberChannel) -> None:
-        with self._dialling:
+        with self._dial_lock:
             if self._channel is channel:
                 self._channel = None
-        self._dialler.drop(channel)
+        self._dialer.drop(channel)
 
-    def _has_lost(self, rpc: Any, error: grpc.RpcError) -> bool:
+    def _discard_if_disconnected(self, rpc: Any, error: grpc.RpcError) -> bool:
         """Return whether the error is a lost connection, and if so discard the channel so that the next call
         reconnects.
         """
@@ -497,16 +508,16 @@ class MemberConnection:
             self._discard(channel)
         return True
 
-    def metadata(self, deadline: Deadline) -> Metadata:
+    def metadata(self, deadline: RpcDeadline) -> Metadata:
         """Return the gRPC metadata for a request, authenticating if necessary. Raises grpc.RpcError or AccessDenied."""
         if self._login is None:
             return ()
-        with self._lock:
+        with self._auth_lock:
             if self._metadata is None:
                 try:
                     self._metadata = self.log_in(deadline)
                 except grpc.RpcError as error:
-                    if not is_for_voters(error):
+                    if not is_rejected_by_learner(error):
                         raise
                     self._metadata = self._log_in_elsewhere(deadline)
                     if self._metadata is None:
@@ -523,48 +534,52 @@ class MemberConnection:
                         ) from error
             return self._metadata
 
-    def log_in(self, deadline: Deadline) -> Metadata:
+    def log_in(self, deadline: RpcDeadline) -> Metadata:
         """Authenticate and return metadata with the new token, or empty metadata if authentication is disabled.
 
         Raises the same exceptions as `call`.
         """
         try:
-            response = self.call("Authenticate", deadline)(self._login, timeout=deadline.left)
+            response = self.call("Authenticate", deadline)(self._login, timeout=deadline.remaining_seconds)
         except grpc.RpcError as error:
-            if is_auth_off(error):
+            if is_auth_disabled(error):
                 return ()
             raise
         return (("token", response.token),)  # etcd: api/v3rpc/rpctypes/metadatafields.go
 
-    def can_renew(self, error: grpc.RpcError, refused: Metadata) -> bool:
+    def discard_stale_token(self, error: grpc.RpcError, rejected_metadata: Metadata) -> bool:
         """Return whether the error is a stale token, and if so discard the token so that the next call
         authenticates.
         """
         if self._login is None or not is_stale_token(error):
             return False
-        with self._lock:
-            if self._metadata == refused:  # another thread may have renewed the token
+        with self._auth_lock:
+            if self._metadata == rejected_metadata:  # another thread may have renewed the token
                 self._metadata = None
         return True
 
-    def explain(self, error: grpc.RpcError, *, call: str, deadline: Deadline) -> EtcdDrError:
+    def explain(self, error: grpc.RpcError, *, call: str, deadline: RpcDeadline) -> EtcdDrError:
         """Convert a gRPC error into an etcd-dr error, diagnosing the cause if the connection failed."""
         if self.is_closed:
-            return self.closed(call)
-        tunnel = self._place.tunnel
-        if tunnel is not None and is_out_of_time(error) and (cause := tunnel.failure or tunnel.delay(deadline.seconds)):
+            return self.closed_error(call)
+        tunnel = self._resolved_endpoint.tunnel
+        if (
+            tunnel is not None
+            and is_deadline_exceeded(error)
+            and (cause := tunnel.failure or tunnel.slow_open_error(deadline.seconds))
+        ):
             return cause
         if is_connection_failure(error):
-            seconds = min(_LONGEST_DIAGNOSIS_SECONDS, self._dial_seconds, deadline.left)
-            seconds = max(_SHORTEST_DIAGNOSIS_SECONDS, seconds)
-            cause = self._place.failure or explain_connection(
-                self._place, self._material, seconds=seconds, now=self._now()
+            seconds = min(_MAX_DIAGNOSIS_SECONDS, self._dial_seconds, deadline.remaining_seconds)
+            seconds = max(_MIN_DIAGNOSIS_SECONDS, seconds)
+            cause = self._resolved_endpoint.failure or explain_connection(
+                self._resolved_endpoint, self._material, seconds=seconds, now=self._now()
             )
             if cause is not None:
                 return cause
         return translate(error, call=call, endpoint=self.endpoint, seconds=deadline.seconds)
 
-    def closed(self, call: str) -> EtcdError:
+    def closed_error(self, call: str) -> EtcdError:
         """Return the error for a call that failed because `close` was called."""
         return EtcdError(
             f"{call} request failed: the connection was closed",
@@ -575,5 +590,5 @@ class MemberConnection:
     def close(self) -> None:
         """Close the connection and cancel all calls in progress. Safe to call more than once."""
         self.is_closed = True
-        self._dialler.close()
+        self._dialer.close()
         self._relay.close()

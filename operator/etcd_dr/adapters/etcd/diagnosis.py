@@ -8,15 +8,15 @@ from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from etcd_dr.adapters.connection_diagnosis import EXPIRY_FAULTS, Reason, why_not
+from etcd_dr.adapters.connection_diagnosis import EXPIRY_FAULTS, ConnectionDiagnosis, diagnose_connection
 from etcd_dr.adapters.connections import (
     ClientIdentity,
     Endpoint,
     TlsMaterial,
-    accepting_context,
-    extensions_of,
+    create_unverified_context,
+    create_verifying_context,
     openssl_hint,
-    trusting_context,
+    parse_extensions,
 )
 from etcd_dr.adapters.etcd.failures import CHECK_HEALTH_HINT
 from etcd_dr.errors import (
@@ -40,7 +40,7 @@ def explain_connection(
     `seconds` is the timeout for each step. The client certificate's validity period is checked against `now`.
     """
     try:
-        context = None if material is None else trusting_context(material, protocols=("h2",))
+        context = None if material is None else create_verifying_context(material, protocols=("h2",))
     except ConfigError:
         return None  # the TLS files have changed since they were validated
 
@@ -48,15 +48,15 @@ def explain_connection(
     if material is not None and material.expected_name:
         expected = material.expected_name
     host = endpoint.alias or endpoint.host
-    reason = why_not(host, endpoint.port, context, name=expected, tunnel=endpoint.tunnel, seconds=seconds)
-    if reason is None or (reason.name in ("connect", "silent") and endpoint.failure is not None):
+    reason = diagnose_connection(host, endpoint.port, context, name=expected, tunnel=endpoint.tunnel, seconds=seconds)
+    if reason is None or (reason.code in ("connect", "silent") and endpoint.failure is not None):
         return endpoint.failure
     error_class: type[EtcdError] = TlsRefused
-    evidence: dict[str, str | float] = {"reason": reason.name}
-    match reason.name:
+    evidence: dict[str, str | float] = {"reason": reason.code}
+    match reason.code:
         case "connect":
             error_class = MemberUnreachable
-            message = reason.said
+            message = reason.detail
             next_step = hint(
                 "If the host is up, check that etcd is running and listening on this address.", CHECK_HEALTH_HINT
             )
@@ -71,7 +71,7 @@ def explain_connection(
             evidence["waited_seconds"] = seconds
         case "not-etcd":
             error_class = EtcdError
-            message = f"the endpoint is not an etcd client port: {reason.said}"
+            message = f"the endpoint is not an etcd client port: {reason.detail}"
             next_step = hint(
                 "Specify the member's client URL (--listen-client-urls), not its metrics port or an HTTP proxy. To "
                 "identify the server, run:",
@@ -88,28 +88,30 @@ def explain_connection(
             )
         case _ if isinstance(reason.error, ssl.SSLCertVerificationError) and material is not None:
             certificate = _presented_certificate(endpoint, material, seconds=seconds)
-            message, next_step = _about_its(reason, certificate, expected=expected, trusted=material.ca_file)
+            message, next_step = _explain_server_certificate(
+                reason, certificate, expected=expected, ca_file=material.ca_file
+            )
             next_step = hint(
                 next_step,
                 "To inspect the certificate, run:",
                 ShellCommand(f"openssl s_client -connect {endpoint.address} </dev/null"),
             )
         case _:
-            evidence["reason"], message, next_step = _about_ours(
+            evidence["reason"], message, next_step = _explain_client_certificate(
                 reason, material.identity if material is not None else None, now=now
             )
-    if {reason.name, evidence["reason"]} & EXPIRY_FAULTS:
+    if {reason.code, evidence["reason"]} & EXPIRY_FAULTS:
         evidence["certificate_expired"] = True
     return error_class(message, subject=endpoint.url, next_step=next_step, context=evidence)
 
 
-def _about_its(
-    reason: Reason, certificate: x509.Certificate | None, *, expected: str, trusted: Path | None
+def _explain_server_certificate(
+    reason: ConnectionDiagnosis, certificate: x509.Certificate | None, *, expected: str, ca_file: Path | None
 ) -> tuple[str, str]:
     """Return the message and hint for a server certificate that failed verification."""
-    match reason.name:
+    match reason.code:
         case "name":
-            names = ", ".join(extensions_of(certificate)[2]) if certificate else ""
+            names = ", ".join(parse_extensions(certificate)[2]) if certificate else ""
             message = (
                 f"the member's certificate is valid for {names}, not {expected}"
                 if names
@@ -119,20 +121,22 @@ def _about_its(
         case "expired":
             # Only the leaf certificate is available here, but the expired certificate may be a CA's.
             until = (
-                f" (member certificate valid until {_moment(certificate.not_valid_after_utc)})" if certificate else ""
+                f" (member certificate valid until {_format_timestamp(certificate.not_valid_after_utc)})"
+                if certificate
+                else ""
             )
             message = f"the member's certificate or a certificate in its chain has expired{until}"
             next_step = "Renew the expired certificate on the member's host."
         case "not-yet-valid":
             message = (
-                f"the member's certificate is not valid before {_moment(certificate.not_valid_before_utc)}"
+                f"the member's certificate is not valid before {_format_timestamp(certificate.not_valid_before_utc)}"
                 if certificate
                 else "the member's certificate is not valid yet"
             )
             next_step = hint("Check for clock skew. Run this command on both machines:", ShellCommand("date -u"))
         case "authority":
             issuer = certificate.issuer.rfc4514_string() if certificate else "unknown"
-            ca_bundle = trusted or "system default, --cacert not set"
+            ca_bundle = ca_file or "system default, --cacert not set"
             message = (
                 f"the member's certificate is signed by an unknown authority (issuer: {issuer}; CA bundle: {ca_bundle})"
             )
@@ -141,18 +145,20 @@ def _about_its(
             message = "the member's certificate is not valid for server authentication"
             next_step = "Reissue the certificate with the extended key usage serverAuth."
         case _:
-            message = f"the member's certificate failed verification: {reason.said}"
+            message = f"the member's certificate failed verification: {reason.detail}"
             next_step = "Issue a valid certificate for the member."
     return message, next_step
 
 
-def _about_ours(reason: Reason, identity: ClientIdentity | None, *, now: datetime) -> tuple[str, str, str]:
+def _explain_client_certificate(
+    reason: ConnectionDiagnosis, identity: ClientIdentity | None, *, now: datetime
+) -> tuple[str, str, str]:
     """Return the reason code, message and hint for a rejected or missing client certificate.
 
     The certificate is inspected locally, because the TLS alert does not always state the cause.
     """
     if identity is None:
-        message = f"the member requires a client certificate ({reason.said})"
+        message = f"the member requires a client certificate ({reason.detail})"
         return (
             "client-missing",
             message,
@@ -166,17 +172,17 @@ def _about_ours(reason: Reason, identity: ClientIdentity | None, *, now: datetim
     if now > not_after:
         return (
             "client-expired",
-            f"the client certificate {identity.cert_file} expired at {_moment(not_after)}",
+            f"the client certificate {identity.cert_file} expired at {_format_timestamp(not_after)}",
             hint("Renew the client certificate.", inspect_hint),
         )
     if now < not_before:
-        message = f"the client certificate {identity.cert_file} is not valid before {_moment(not_before)}"
+        message = f"the client certificate {identity.cert_file} is not valid before {_format_timestamp(not_before)}"
         return (
             "client-not-yet-valid",
             message,
             hint("Check for clock skew between this machine and the member's host.", inspect_hint),
         )
-    message = f"the member rejected the client certificate {identity.cert_file} ({reason.said})"
+    message = f"the member rejected the client certificate {identity.cert_file} ({reason.detail})"
     return (
         "client-refused",
         message,
@@ -194,12 +200,12 @@ def _presented_certificate(endpoint: Endpoint, material: TlsMaterial, *, seconds
 
     with contextlib.suppress(OSError, ValueError, ConfigError):
         connection = endpoint.dial(seconds)
-        context = accepting_context(material, protocols=("h2",))
+        context = create_unverified_context(material, protocols=("h2",))
         with connection, context.wrap_socket(connection, server_hostname=endpoint.host) as secured:
             der = secured.getpeercert(binary_form=True)
             return None if der is None else x509.load_der_x509_certificate(der)
     return None
 
 
-def _moment(timestamp: datetime) -> str:
+def _format_timestamp(timestamp: datetime) -> str:
     return f"{timestamp:%Y-%m-%dT%H:%M:%SZ}"

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from etcd_dr.config.target import Discovery
-from etcd_dr.domain.text import host_and_port
+from etcd_dr.config.target import SrvDiscovery
+from etcd_dr.domain.text import join_host_port
 from etcd_dr.errors import ConfigError, MemberUnreachable
 from etcd_dr.hints import ShellCommand, hint
 
 
-def discover_endpoints(discovery: Discovery) -> tuple[str, ...]:
+def discover_endpoints(discovery: SrvDiscovery) -> tuple[str, ...]:
     """Look up the members' client URLs in DNS SRV records, and return them with the HTTPS URLs first.
 
     Like etcdctl (client/pkg/srv/srv.go, GetClient), this queries `_etcd-client-ssl._tcp.DOMAIN` for HTTPS and
@@ -23,7 +23,7 @@ def discover_endpoints(discovery: Discovery) -> tuple[str, ...]:
     queried_names = []
     urls = []
     for scheme, service in (("https", "etcd-client-ssl"), ("http", "etcd-client")):
-        if scheme == "http" and not discovery.takes_plain:
+        if scheme == "http" and not discovery.allows_insecure:
             continue
         suffix = f"-{discovery.service}" if discovery.service else ""
         name = f"_{service}{suffix}._tcp.{discovery.domain}"
@@ -39,7 +39,7 @@ def discover_endpoints(discovery: Discovery) -> tuple[str, ...]:
                 next_step="Check /etc/resolv.conf, or specify the members with --endpoints https://HOST:2379.",
             ) from error
         records.sort(key=lambda record: (record.priority, -record.weight, str(record.target)))
-        urls += [f"{scheme}://{host_and_port(str(record.target).rstrip('.'), record.port)}" for record in records]
+        urls += [f"{scheme}://{join_host_port(str(record.target).rstrip('.'), record.port)}" for record in records]
     if not urls:
         raise ConfigError(
             "no DNS SRV records found for the etcd members",

@@ -16,8 +16,8 @@ from collections.abc import Collection
 
 import grpc
 
-from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.text import count, for_count
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.errors import (
     AccessDenied,
     EtcdError,
@@ -30,13 +30,13 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 
 _Code = grpc.StatusCode
-_DETAIL_LIMIT = 300
+_MAX_DETAIL_LENGTH = 300
 _SPECIFY_MEMBERS = (
     "Use --endpoints URL,URL,URL to specify the client URL of each member instead of a proxy or load balancer."
 )
 CHECK_HEALTH_HINT = hint("To check all members, run:", ShellCommand("etcd-dr health"))
 
-_ANSWERS: tuple[tuple[str, type[EtcdError], str], ...] = (
+_ERROR_PATTERNS: tuple[tuple[str, type[EtcdError], str], ...] = (
     ("compacted", RevisionUnavailable, "compacted"),
     ("future revision", RevisionUnavailable, "future"),
     ("^(UNAUTHENTICATED|PERMISSION_DENIED|[A-Z_]+ auth:)|permission denied|authentication failed", AccessDenied, ""),
@@ -73,17 +73,23 @@ _NEXT_STEPS = {
     ),
     EtcdError: hint("Check the member's log and its alarms:", ShellCommand("etcdctl --endpoints {} alarm list")),
 }
-_TLS_WORDS = ("CERTIFICATE_VERIFY_FAILED", "Hostname Verification", "handshake failed", "TSI_", "security handshaker")
+_TLS_ERROR_MARKERS = (
+    "CERTIFICATE_VERIFY_FAILED",
+    "Hostname Verification",
+    "handshake failed",
+    "TSI_",
+    "security handshaker",
+)
 
 
-def detail_of(error: grpc.RpcError) -> str:
+def error_detail(error: grpc.RpcError) -> str:
     """Return the truncated message of a gRPC error, which may be empty."""
-    return (error.details() or "")[:_DETAIL_LIMIT]
+    return (error.details() or "")[:_MAX_DETAIL_LENGTH]
 
 
 def is_from_etcd(error: grpc.RpcError) -> bool:
     """Return whether the error came from the etcd server and not from the gRPC transport."""
-    return detail_of(error).startswith(("etcdserver:", "auth:", "mvcc:", "raft "))
+    return error_detail(error).startswith(("etcdserver:", "auth:", "mvcc:", "raft "))
 
 
 def is_connection_failure(error: grpc.RpcError) -> bool:
@@ -93,32 +99,32 @@ def is_connection_failure(error: grpc.RpcError) -> bool:
 
 def is_tls_failure(error: grpc.RpcError) -> bool:
     """Return whether either side rejected the other's certificate. A connection reset does not count."""
-    return any(marker in detail_of(error) for marker in _TLS_WORDS)
+    return any(marker in error_detail(error) for marker in _TLS_ERROR_MARKERS)
 
 
 def is_stale_token(error: grpc.RpcError) -> bool:
     """Return whether the auth token expired, was lost in a restart, or predates a change to users or roles."""
-    return re.search("invalid auth token|revision of auth store is old", detail_of(error)) is not None
+    return re.search("invalid auth token|revision of auth store is old", error_detail(error)) is not None
 
 
-def is_auth_off(error: grpc.RpcError) -> bool:
+def is_auth_disabled(error: grpc.RpcError) -> bool:
     """Return whether the member reported that authentication is disabled."""
-    return "authentication is not enabled" in detail_of(error)
+    return "authentication is not enabled" in error_detail(error)
 
 
-def is_for_voters(error: grpc.RpcError) -> bool:
+def is_rejected_by_learner(error: grpc.RpcError) -> bool:
     """Return whether a learner rejected a request that only voting members serve."""
-    return "not supported for learner" in detail_of(error)
+    return "not supported for learner" in error_detail(error)
 
 
-def is_out_of_time(error: grpc.RpcError) -> bool:
+def is_deadline_exceeded(error: grpc.RpcError) -> bool:
     """Return whether the deadline expired, as detected by either the client or the server."""
-    return error.code() is _Code.DEADLINE_EXCEEDED or detail_of(error) == "context deadline exceeded"
+    return error.code() is _Code.DEADLINE_EXCEEDED or error_detail(error) == "context deadline exceeded"
 
 
 def is_too_large(error: grpc.RpcError) -> bool:
     """Return whether a response exceeded the channel's message size limit."""
-    return error.code() is _Code.RESOURCE_EXHAUSTED and "larger than max" in detail_of(error)
+    return error.code() is _Code.RESOURCE_EXHAUSTED and "larger than max" in error_detail(error)
 
 
 def is_from_grpc_proxy(health_check_error: grpc.RpcError) -> bool:
@@ -128,10 +134,10 @@ def is_from_grpc_proxy(health_check_error: grpc.RpcError) -> bool:
     proxy's member list, this does not depend on its flags.
     """
     is_unimplemented = health_check_error.code() is _Code.UNIMPLEMENTED
-    return is_unimplemented and detail_of(health_check_error).startswith("unknown service")
+    return is_unimplemented and error_detail(health_check_error).startswith("unknown service")
 
 
-def behind_proxy(endpoint: str, *, call: str) -> EtcdError:
+def proxy_error(endpoint: str, *, call: str) -> EtcdError:
     """Return the error for a request that cannot go through a gRPC proxy, because it must reach a specific member."""
     return EtcdError(
         f"cannot send the {call} request: the endpoint is a gRPC proxy, not an etcd member",
@@ -141,12 +147,12 @@ def behind_proxy(endpoint: str, *, call: str) -> EtcdError:
     )
 
 
-def wrong_member(endpoint: str, *, call: str, member_id: int, other_ids: Collection[int]) -> EtcdError:
+def wrong_member_error(endpoint: str, *, call: str, member_id: int, other_ids: Collection[int]) -> EtcdError:
     """Return the error for a request that was not sent because only other members responded."""
-    others = ", ".join(sorted(map(id_text, other_ids)))
+    others = ", ".join(sorted(map(format_etcd_id, other_ids)))
     return MemberUnreachable(
-        f"cannot send the {call} request to member {id_text(member_id)}: the endpoint routes to "
-        f"{for_count(len(other_ids), 'member', 'members')} {others}",
+        f"cannot send the {call} request to member {format_etcd_id(member_id)}: the endpoint routes to "
+        f"{singular_or_plural(len(other_ids), 'member', 'members')} {others}",
         subject=endpoint,
         next_step=_SPECIFY_MEMBERS,
         context={"call": call, "reason": "wrong-member"},
@@ -156,8 +162,8 @@ def wrong_member(endpoint: str, *, call: str, member_id: int, other_ids: Collect
 def translate(error: grpc.RpcError, *, call: str, endpoint: str, seconds: float) -> EtcdError:
     """Convert a failed gRPC call into an EtcdError, which the caller should raise from `error`."""
     code = error.code()
-    detail = detail_of(error)
-    if is_out_of_time(error):
+    detail = error_detail(error)
+    if is_deadline_exceeded(error):
         return MemberTimeout(
             f"{call} request timed out after {seconds:g} s",
             subject=endpoint,
@@ -168,9 +174,9 @@ def translate(error: grpc.RpcError, *, call: str, endpoint: str, seconds: float)
             context={"call": call, "deadline_seconds": seconds, "reason": "deadline"},
         )
     if is_from_etcd(error) or code in (_Code.UNAUTHENTICATED, _Code.PERMISSION_DENIED):
-        error_class, message, next_step, reason = _from_etcd(f"{code.name} {detail}", endpoint)
+        error_class, message, next_step, reason = _classify_etcd_error(f"{code.name} {detail}", endpoint)
     elif code is _Code.UNAVAILABLE:
-        error_class, message, next_step, reason = _from_connection(detail, endpoint)
+        error_class, message, next_step, reason = _classify_connection_error(detail, endpoint)
     else:
         error_class = EtcdError
         message = f"{code.name.lower()}: {detail}"
@@ -187,26 +193,26 @@ def translate(error: grpc.RpcError, *, call: str, endpoint: str, seconds: float)
     return error_class(f"{call} request failed: {message}", subject=endpoint, next_step=next_step, context=context)
 
 
-def broken_stream(error: grpc.RpcError, *, endpoint: str, received_bytes: int, seconds: float) -> EtcdError:
+def broken_stream_error(error: grpc.RpcError, *, endpoint: str, received_bytes: int, seconds: float) -> EtcdError:
     """Return the error for a snapshot stream that failed after some data was received."""
-    context = {"grpc_status": error.code().name, "detail": detail_of(error), "received_bytes": received_bytes}
-    if is_out_of_time(error):
+    context = {"grpc_status": error.code().name, "detail": error_detail(error), "received_bytes": received_bytes}
+    if is_deadline_exceeded(error):
         return MemberTimeout(
-            f"the snapshot transfer timed out after {seconds:g} s ({count(received_bytes, 'byte')} received)",
+            f"the snapshot transfer timed out after {seconds:g} s ({format_count(received_bytes, 'byte')} received)",
             subject=endpoint,
             next_step="Increase the timeout, or take the snapshot from a member with a faster connection.",
             context={**context, "reason": "deadline"},
         )
     if is_connection_failure(error):
         return MemberUnreachable(
-            f"the connection was lost during the snapshot transfer ({count(received_bytes, 'byte')} received)",
+            f"the connection was lost during the snapshot transfer ({format_count(received_bytes, 'byte')} received)",
             subject=endpoint,
             next_step="Check the member's log for a restart, then try again.",
             context=context,
         )
     return StreamBroken(
-        f"the member aborted the snapshot transfer ({count(received_bytes, 'byte')} received): "
-        f"{detail_of(error) or error.code().name.lower()}",
+        f"the member aborted the snapshot transfer ({format_count(received_bytes, 'byte')} received): "
+        f"{error_detail(error) or error.code().name.lower()}",
         subject=endpoint,
         next_step=hint(
             "Check the member's log for the cause, and take the snapshot from another member. To list the members, "
@@ -217,10 +223,10 @@ def broken_stream(error: grpc.RpcError, *, endpoint: str, received_bytes: int, s
     )
 
 
-def _from_etcd(status_text: str, endpoint: str) -> tuple[type[EtcdError], str, str, str]:
+def _classify_etcd_error(status_text: str, endpoint: str) -> tuple[type[EtcdError], str, str, str]:
     """Return the error class, message, hint and reason code for an error that etcd reported."""
     error_class, reason = next(
-        (error_class, reason) for pattern, error_class, reason in _ANSWERS if re.search(pattern, status_text)
+        (error_class, reason) for pattern, error_class, reason in _ERROR_PATTERNS if re.search(pattern, status_text)
     )
     message = status_text.partition(" ")[2]
     if "user name is empty" in message:  # etcd's response to a request without a token
@@ -237,7 +243,7 @@ def _from_etcd(status_text: str, endpoint: str) -> tuple[type[EtcdError], str, s
     return error_class, message, _NEXT_STEPS[error_class].format(endpoint), reason
 
 
-def _from_connection(detail: str, endpoint: str) -> tuple[type[EtcdError], str, str, str]:
+def _classify_connection_error(detail: str, endpoint: str) -> tuple[type[EtcdError], str, str, str]:
     """Return the error class, message, hint and reason code for a gRPC connection failure."""
     openssl_command = f"openssl s_client -connect {endpoint.partition('://')[2]}"
     if "ALERT_HANDSHAKE_FAILURE" in detail:
@@ -254,7 +260,7 @@ def _from_connection(detail: str, endpoint: str) -> tuple[type[EtcdError], str, 
             hint(next_step, ShellCommand(f"{openssl_command} </dev/null | openssl x509 -noout -text")),
             "algorithms",
         )
-    if any(marker in detail for marker in _TLS_WORDS):
+    if any(marker in detail for marker in _TLS_ERROR_MARKERS):
         next_step = hint(
             "Inspect the certificates that the member presents:",
             ShellCommand(f"{openssl_command} -showcerts </dev/null"),

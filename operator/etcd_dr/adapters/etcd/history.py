@@ -17,7 +17,7 @@ from functools import cached_property
 
 import grpc
 
-from etcd_dr.adapters.etcd.connection import EVERY_KEY, Deadline, MemberConnection
+from etcd_dr.adapters.etcd.connection import EVERY_KEY, MemberConnection, RpcDeadline
 from etcd_dr.adapters.etcd.proto import kv_pb2, rpc_pb2
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.object_keys import ANY_PREFIX
@@ -26,10 +26,10 @@ from etcd_dr.hints import ShellCommand, hint
 
 MAX_HISTORY_BYTES = 2**31 - 1
 """The largest response that etcd can send (etcd: api/v3rpc/grpc.go, maxSendBytes)."""
-_EVENTS = b"/events/"
-_FIRST_WRITE = 2  # an empty store is at revision 1 (mvcc/kvstore.go, NewStore)
-_MOST_WATCHES = 5
-_PAGE = 10_000
+_EVENTS_SEGMENT = b"/events/"
+_FIRST_WRITE_REVISION = 2  # an empty store is at revision 1 (mvcc/kvstore.go, NewStore)
+_MAX_WATCH_ATTEMPTS = 5
+_KEYS_PER_PAGE = 10_000
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,20 +50,20 @@ class MemberHistory:
 
     @property
     def revision(self) -> int:
-        return self._found.revision
+        return self._history.revision
 
     @property
     def compact_revision(self) -> int:
-        return self._found.compact_revision
+        return self._history.compact_revision
 
     def changes(self) -> Iterator[KeyVersion]:
-        return reversed(self._found.changes)
+        return reversed(self._history.changes)
 
     def keys(self) -> Iterator[bytes]:
         start_key = EVERY_KEY
         while True:
             request = rpc_pb2.RangeRequest(
-                key=start_key, range_end=EVERY_KEY, revision=self.revision, limit=_PAGE, keys_only=True
+                key=start_key, range_end=EVERY_KEY, revision=self.revision, limit=_KEYS_PER_PAGE, keys_only=True
             )
             response = self._connection.request("Range", request, self._deadline)
             yield from (key_value.key for key_value in response.kvs)
@@ -71,20 +71,20 @@ class MemberHistory:
                 return
             start_key = response.kvs[-1].key + EVERY_KEY
 
-    def at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
+    def versions_at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
         versions = {}
         for key, revision in wanted.items():
             response = self._connection.request(
                 "Range", rpc_pb2.RangeRequest(key=key, revision=revision), self._deadline
             )
             if response.kvs:
-                versions[key] = _version(response.kvs[0])
+                versions[key] = _to_key_version(response.kvs[0])
         return versions
 
     @cached_property
-    def _found(self) -> _WatchHistory:
+    def _history(self) -> _WatchHistory:
         compact_revision = 0
-        for _ in range(_MOST_WATCHES):
+        for _ in range(_MAX_WATCH_ATTEMPTS):
             result = self._watch(compact_revision + 1)
             if not result.compact_revision:
                 return _WatchHistory(compact_revision, result.revision, result.changes)
@@ -94,7 +94,7 @@ class MemberHistory:
             if compact_revision == result.revision:
                 return _WatchHistory(compact_revision, result.revision, [])
         raise EtcdError(
-            f"Watch request failed: the history was compacted {_MOST_WATCHES} times during the read",
+            f"Watch request failed: the history was compacted {_MAX_WATCH_ATTEMPTS} times during the read",
             subject=self._connection.endpoint,
             next_step=hint(
                 "Check the compaction interval, or read from a snapshot instead. To list the snapshots, run:",
@@ -108,7 +108,7 @@ class MemberHistory:
 
         If `since` has been compacted, the result has no changes. Otherwise its `compact_revision` is 0.
         """
-        deadline = Deadline(self._deadline, monotonic=self._connection.monotonic)
+        deadline = RpcDeadline(self._deadline, monotonic=self._connection.monotonic)
         create_request = rpc_pb2.WatchCreateRequest(key=EVERY_KEY, range_end=EVERY_KEY, start_revision=since)
         finished = threading.Event()
         call = None
@@ -119,9 +119,9 @@ class MemberHistory:
 
         try:
             rpc = self._connection.call("OpenWatch", deadline)
-            call = rpc(requests(), timeout=deadline.left, metadata=self._connection.metadata(deadline))
+            call = rpc(requests(), timeout=deadline.remaining_seconds, metadata=self._connection.metadata(deadline))
             responses = map(rpc_pb2.WatchResponse.FromString, call)
-            return _read(responses, since, endpoint=self._connection.endpoint)
+            return _read_history(responses, since, endpoint=self._connection.endpoint)
         except grpc.RpcError as error:
             raise self._connection.explain(error, call="Watch", deadline=deadline) from error
         finally:
@@ -130,7 +130,7 @@ class MemberHistory:
                 call.cancel()
 
 
-def _read(responses: Iterator[rpc_pb2.WatchResponse], since: int, *, endpoint: str) -> _WatchHistory:
+def _read_history(responses: Iterator[rpc_pb2.WatchResponse], since: int, *, endpoint: str) -> _WatchHistory:
     current = 0
     changes = []
     reason = ""
@@ -142,13 +142,13 @@ def _read(responses: Iterator[rpc_pb2.WatchResponse], since: int, *, endpoint: s
             break
         if response.created:
             current = response.header.revision
-            if max(since, _FIRST_WRITE) > current:
+            if max(since, _FIRST_WRITE_REVISION) > current:
                 return _WatchHistory(0, current, [])
         for event in response.events:
-            if not _is_event(event.kv.key):
+            if not _is_kubernetes_event(event.kv.key):
                 is_deletion = event.type == kv_pb2.Event.DELETE
                 changes.append(
-                    KeyVersion(event.kv.key, event.kv.mod_revision, None) if is_deletion else _version(event.kv)
+                    KeyVersion(event.kv.key, event.kv.mod_revision, None) if is_deletion else _to_key_version(event.kv)
                 )
         if response.events and response.events[-1].kv.mod_revision >= current:
             return _WatchHistory(0, response.events[-1].kv.mod_revision, changes)
@@ -163,13 +163,13 @@ def _read(responses: Iterator[rpc_pb2.WatchResponse], since: int, *, endpoint: s
     )
 
 
-def _is_event(key: bytes) -> bool:
+def _is_kubernetes_event(key: bytes) -> bool:
     """Return whether a key stores a Kubernetes Event, as opposed to an object in a namespace called `events`."""
-    location = ANY_PREFIX.place_of(key) if _EVENTS in key else None
+    location = ANY_PREFIX.parse_key(key) if _EVENTS_SEGMENT in key else None
     return location is not None and (location.group, location.resource) == ("", "events")
 
 
-def _version(key_value: kv_pb2.KeyValue) -> KeyVersion:
+def _to_key_version(key_value: kv_pb2.KeyValue) -> KeyVersion:
     return KeyVersion(
         key_value.key, key_value.mod_revision, key_value.value, key_value.create_revision, key_value.version
     )

@@ -7,16 +7,16 @@ from contextlib import suppress
 
 import bcrypt
 
-from etcd_dr.adapters.connections import password_of
-from etcd_dr.adapters.member_routing import as_now
+from etcd_dr.adapters.connections import read_configured_password
+from etcd_dr.adapters.member_routing import resolve_etcd_settings
 from etcd_dr.config.connections import EtcdSection
-from etcd_dr.domain.nodes.surroundings import LoginInUse
+from etcd_dr.domain.nodes.environment import LoginIdentity
 from etcd_dr.errors import ConfigError, MemberNotAsked
 
-_COST = 10  # Go's bcrypt.DefaultCost, the default of etcd's --bcrypt-cost
-_MOST_COST = 16  # 15 s on a slow machine
-_MOST_BYTES = 72
-_HASH = re.compile(rb"\$2[abxy]?\$(\d\d)\$[./A-Za-z0-9]{53}")
+_BCRYPT_COST = 10  # Go's bcrypt.DefaultCost, the default of etcd's --bcrypt-cost
+_MAX_BCRYPT_COST = 16  # 15 s on a slow machine
+_MAX_PASSWORD_BYTES = 72
+_BCRYPT_HASH = re.compile(rb"\$2[abxy]?\$(\d\d)\$[./A-Za-z0-9]{53}")
 
 
 class ConfiguredLogin:
@@ -30,18 +30,18 @@ class ConfiguredLogin:
         self._section = section
 
     @property
-    def in_use(self) -> LoginInUse:
+    def in_use(self) -> LoginIdentity:
         section = self._section
         with suppress(ConfigError, MemberNotAsked):  # reported later, when connecting to a member
-            section = as_now(section)
-        return LoginInUse(user=section.username or "", has_certificate=section.cert is not None)
+            section = resolve_etcd_settings(section)
+        return LoginIdentity(user=section.username or "", has_certificate=section.cert is not None)
 
-    def fits(self, stored: bytes) -> bool:
-        match = _HASH.fullmatch(stored)
-        return match is not None and int(match[1]) <= _MOST_COST and bcrypt.checkpw(self._password(), stored)
+    def matches_hash(self, stored: bytes) -> bool:
+        match = _BCRYPT_HASH.fullmatch(stored)
+        return match is not None and int(match[1]) <= _MAX_BCRYPT_COST and bcrypt.checkpw(self._password(), stored)
 
-    def hashed(self) -> bytes:
-        return bcrypt.hashpw(self._password(), bcrypt.gensalt(_COST, prefix=b"2a"))
+    def hash_password(self) -> bytes:
+        return bcrypt.hashpw(self._password(), bcrypt.gensalt(_BCRYPT_COST, prefix=b"2a"))
 
     def _password(self) -> bytes:
-        return password_of(as_now(self._section)).encode()[:_MOST_BYTES]
+        return read_configured_password(resolve_etcd_settings(self._section)).encode()[:_MAX_PASSWORD_BYTES]

@@ -25,8 +25,8 @@ from etcd_dr.adapters.connections import (
 )
 from etcd_dr.adapters.loop_thread import LoopClosed, LoopThread
 
-_PIECE_BYTES = 256 << 10
-_CREDENTIALS = struct.Struct("3i")  # the peer's PID, UID and GID (unix(7), SO_PEERCRED)
+_CHUNK_BYTES = 256 << 10
+_PEER_CREDENTIALS = struct.Struct("3i")  # the peer's PID, UID and GID (unix(7), SO_PEERCRED)
 
 
 class TlsRelay:
@@ -39,7 +39,7 @@ class TlsRelay:
         self, endpoint: Endpoint, context: ssl.SSLContext | None, *, name: str | None = None, dial_seconds: float
     ) -> None:
         self._endpoint = endpoint
-        self._name = (name or endpoint.host) if context is not None else None
+        self._server_name = (name or endpoint.host) if context is not None else None
         self._context = context
         self._dial_seconds = dial_seconds
         self._listeners: list[socket.socket] = []
@@ -75,20 +75,22 @@ class TlsRelay:
         async def accept(client_reader: StreamReader, client_writer: StreamWriter) -> None:
             nonlocal is_used
             peer = client_writer.get_extra_info("socket").getsockopt(
-                socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size
+                socket.SOL_SOCKET, socket.SO_PEERCRED, _PEER_CREDENTIALS.size
             )
-            if _CREDENTIALS.unpack(peer)[0] != os.getpid() or (is_single_use and is_used):
+            if _PEER_CREDENTIALS.unpack(peer)[0] != os.getpid() or (is_single_use and is_used):
                 client_writer.transport.abort()
                 return
             is_used = True
-            await self._carry(client_reader, client_writer)
+            await self._forward(client_reader, client_writer)
 
         await asyncio.start_unix_server(accept, sock=listener)
 
     async def _connect(self) -> tuple[StreamReader, StreamWriter]:
         """Connect to the endpoint, rotating through its IP addresses on successive calls."""
         endpoint = self._endpoint
-        connect = partial(asyncio.open_connection, ssl=self._context, server_hostname=self._name, limit=_PIECE_BYTES)
+        connect = partial(
+            asyncio.open_connection, ssl=self._context, server_hostname=self._server_name, limit=_CHUNK_BYTES
+        )
         if endpoint.tunnel is not None:
             tunnel_socket = endpoint.tunnel.open(self._dial_seconds)
             return await asyncio.wait_for(connect(sock=tunnel_socket), self._dial_seconds)
@@ -102,7 +104,7 @@ class TlsRelay:
                     return await connect(addresses.popleft(), endpoint.port)
             return await connect(addresses[0], endpoint.port)
 
-    async def _carry(self, client_reader: StreamReader, client_writer: StreamWriter) -> None:
+    async def _forward(self, client_reader: StreamReader, client_writer: StreamWriter) -> None:
         """Forward data in both directions until either side closes.
 
         Errors are ignored here, because `explain_connection` diagnoses them after the gRPC call fails.
@@ -129,6 +131,6 @@ class TlsRelay:
 
 
 async def _copy(source: StreamReader, target: StreamWriter) -> None:
-    while chunk := await source.read(_PIECE_BYTES):
+    while chunk := await source.read(_CHUNK_BYTES):
         target.write(chunk)
         await target.drain()

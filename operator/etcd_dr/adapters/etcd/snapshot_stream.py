@@ -17,12 +17,12 @@ from typing import Any, Self
 import grpc
 
 from etcd_dr.adapters.etcd.connection import (
-    Deadline,
     MemberConnection,
     Metadata,
+    RpcDeadline,
 )
 from etcd_dr.adapters.etcd.failures import (
-    broken_stream,
+    broken_stream_error,
 )
 from etcd_dr.adapters.etcd.proto import rpc_pb2
 from etcd_dr.errors import (
@@ -41,12 +41,12 @@ class GrpcSnapshotStream:
         self._connection = connection
         self._stall_deadline = stall_deadline
         monotonic = connection.monotonic
-        self._deadline = Deadline(total_deadline, monotonic=monotonic)
+        self._deadline = RpcDeadline(total_deadline, monotonic=monotonic)
         # Authentication counts toward the timeout for the first message.
-        self._login_deadline = Deadline(min(stall_deadline, total_deadline), monotonic=monotonic)
-        self._running = self._login_deadline
+        self._login_deadline = RpcDeadline(min(stall_deadline, total_deadline), monotonic=monotonic)
+        self._active_deadline = self._login_deadline
         self._metadata: Metadata = ()
-        self._watchdog = Watchdog(stall_seconds=stall_deadline, on_stall=self._hang_up, monotonic=monotonic)
+        self._watchdog = StallWatchdog(stall_seconds=stall_deadline, on_stall=self._cancel_call, monotonic=monotonic)
         self._lock = threading.Lock()
         self._call: Any = None
         self._received_bytes = 0
@@ -63,65 +63,69 @@ class GrpcSnapshotStream:
 
     def cancel(self) -> None:
         self._is_cancelled = True
-        self._hang_up()
+        self._cancel_call()
 
     def __iter__(self) -> Iterator[SnapshotChunk]:
         if self._is_cancelled:
-            raise self._cancellation()
+            raise self._cancellation_error()
         self._watchdog.start()
         try:
             yield from self._chunks()
         except grpc.RpcError as error:
-            raise self._explained(error) from error
+            raise self._translate_error(error) from error
         finally:
             self._watchdog.stop()
         if self._is_cancelled:
-            raise self._cancellation()
+            raise self._cancellation_error()
 
     def _chunks(self) -> Iterator[SnapshotChunk]:
         watchdog = self._watchdog
-        watchdog.expect()
+        watchdog.arm()
         try:
-            message = next(self._begin(), None)
+            message = next(self._start_call(), None)
         except grpc.RpcError as error:
-            if self._is_cancelled or watchdog.has_fired or not self._connection.can_renew(error, self._metadata):
+            if (
+                self._is_cancelled
+                or watchdog.has_fired
+                or not self._connection.discard_stale_token(error, self._metadata)
+            ):
                 raise
-            message = next(self._begin(), None)
+            message = next(self._start_call(), None)
         while message is not None:
-            watchdog.rest()
+            watchdog.disarm()
             blob = message.blob
             self._received_bytes += len(blob)
             yield SnapshotChunk(blob, message.remaining_bytes)
-            watchdog.expect()
+            watchdog.arm()
             message = next(self._call, None)
 
-    def _begin(self) -> Any:
-        self._running = self._login_deadline
+    def _start_call(self) -> Any:
+        self._active_deadline = self._login_deadline
         self._metadata = self._connection.metadata(self._login_deadline)
-        self._running = self._deadline
+        self._active_deadline = self._deadline
         try:
             # Omit the `hasleader` header, which makes a member without a leader reject the call (etcd: interceptor.go).
             # Such a member may hold the last copy of the data.
             rpc = self._connection.call("Snapshot", self._login_deadline)
-            call = rpc(rpc_pb2.SnapshotRequest(), timeout=self._deadline.left, metadata=self._metadata)
+            call = rpc(rpc_pb2.SnapshotRequest(), timeout=self._deadline.remaining_seconds, metadata=self._metadata)
         except ValueError as error:
-            raise self._connection.closed("Snapshot") from error
+            raise self._connection.closed_error("Snapshot") from error
         with self._lock:
             self._call = call
         if self._is_cancelled or self._watchdog.has_fired:
             call.cancel()
         return call
 
-    def _hang_up(self) -> None:
+    def _cancel_call(self) -> None:
         with self._lock:
             if self._call is not None:
                 self._call.cancel()
 
-    def _explained(self, error: grpc.RpcError) -> EtcdDrError:
+    def _translate_error(self, error: grpc.RpcError) -> EtcdDrError:
         endpoint = self._connection.endpoint
         received_bytes = self._received_bytes
         if self._is_cancelled:
-            return self._cancellation()
+            return self._cancellation_error()
         if self._watchdog.has_fired:
             return MemberTimeout(
                 f"the snapshot stream stalled for {self._stall_deadline:g} s after {received_bytes} bytes",
@@ -134,12 +138,12 @@ class GrpcSnapshotStream:
                 context={"call": "Snapshot", "reason": "stalled", "received_bytes": received_bytes},
             )
         if received_bytes and not self._connection.is_closed:
-            return broken_stream(
+            return broken_stream_error(
                 error, endpoint=endpoint, received_bytes=received_bytes, seconds=self._deadline.seconds
             )
-        return self._connection.explain(error, call="Snapshot", deadline=self._running)
+        return self._connection.explain(error, call="Snapshot", deadline=self._active_deadline)
 
-    def _cancellation(self) -> Cancelled:
+    def _cancellation_error(self) -> Cancelled:
         return Cancelled(
             "the snapshot stream was canceled",
             subject=self._connection.endpoint,
@@ -147,14 +151,14 @@ class GrpcSnapshotStream:
         )
 
 
-class Watchdog:
+class StallWatchdog:
     """A timer that calls `on_stall` once, from a background thread, if it stays armed for `stall_seconds`."""
 
     def __init__(self, *, stall_seconds: float, on_stall: Callable[[], None], monotonic: Callable[[], float]) -> None:
         self._stall_seconds = stall_seconds
         self._on_stall = on_stall
         self._monotonic = monotonic
-        self._expecting_since: float | None = None
+        self._armed_at: float | None = None
         self._stopped = threading.Event()
         self._thread: threading.Thread | None = None
         self.has_fired = False
@@ -163,13 +167,13 @@ class Watchdog:
         self._thread = threading.Thread(target=self._watch, name="snapshot-watchdog", daemon=True)
         self._thread.start()
 
-    def expect(self) -> None:
+    def arm(self) -> None:
         """Start or restart the countdown."""
-        self._expecting_since = self._monotonic()
+        self._armed_at = self._monotonic()
 
-    def rest(self) -> None:
+    def disarm(self) -> None:
         """Cancel the countdown."""
-        self._expecting_since = None
+        self._armed_at = None
 
     def stop(self) -> None:
         """Stop the background thread. Safe to call more than once, or before `start`."""
@@ -181,7 +185,7 @@ class Watchdog:
         # A stall cannot occur before the remaining time has elapsed, so more frequent polling is unnecessary.
         remaining_seconds = self._stall_seconds
         while not self._stopped.wait(remaining_seconds):
-            armed_at = self._expecting_since
+            armed_at = self._armed_at
             remaining_seconds = (
                 self._stall_seconds if armed_at is None else armed_at + self._stall_seconds - self._monotonic()
             )

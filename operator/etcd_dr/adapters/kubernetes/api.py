@@ -34,7 +34,7 @@ import urllib3
 from kubernetes.client.exceptions import ApiException
 from kubernetes.config import ConfigException
 
-from etcd_dr.adapters.kubernetes.transport import Login, Transport
+from etcd_dr.adapters.kubernetes.transport import KubernetesLogin, KubernetesTransport
 from etcd_dr.errors import (
     ApiDenied,
     ApiSlow,
@@ -47,35 +47,35 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause
-from etcd_dr.ports.kubernetes import Document
+from etcd_dr.ports.kubernetes import KubernetesObject
 
 if TYPE_CHECKING:
-    from etcd_dr.adapters.kubernetes.stream import Stream
+    from etcd_dr.adapters.kubernetes.stream import PodStream
 
 
-_DETAIL_LIMIT = 400
-_RIGHTS = hint(
+_MAX_DETAIL_LENGTH = 400
+_PERMISSIONS_HINT = hint(
     "Check the permissions of this account:",
     ShellCommand("kubectl auth can-i --list -n NAMESPACE"),
     "The Role in the Helm chart grants the permissions that the operator needs. See `etcd-dr docs permissions`.",
 )
-_AGAIN = hint(
+_UNAVAILABLE_HINT = hint(
     "Check whether the API server is ready:",
     ShellCommand("kubectl get --raw /readyz"),
     "Taking a snapshot does not require the API server. To take a snapshot, run:",
     ShellCommand("etcd-dr snapshot save"),
 )
-_SLOW = hint(
+_SLOW_REQUEST_HINT = hint(
     "Check for slow admission webhooks:",
     ShellCommand("kubectl get mutatingwebhookconfigurations,validatingwebhookconfigurations"),
     "The write may have succeeded, so check the object before you retry.",
 )
-_FIX_REQUEST = hint(
+_INVALID_REQUEST_HINT = hint(
     "Fix the problem that the API server reported, then retry. For the EtcdSnapshot schema, run:",
     ShellCommand("kubectl explain etcdsnapshot.spec"),
 )
-_BY_STATUS: dict[int, tuple[type[KubernetesError], str]] = {
-    400: (ResourceInvalid, _FIX_REQUEST),
+_ERRORS_BY_STATUS: dict[int, tuple[type[KubernetesError], str]] = {
+    400: (ResourceInvalid, _INVALID_REQUEST_HINT),
     401: (
         ApiDenied,
         hint(
@@ -83,7 +83,7 @@ _BY_STATUS: dict[int, tuple[type[KubernetesError], str]] = {
             ShellCommand("kubectl auth whoami"),
         ),
     ),
-    403: (ApiDenied, _RIGHTS),
+    403: (ApiDenied, _PERMISSIONS_HINT),
     404: (
         ResourceMissing,
         hint(
@@ -99,22 +99,22 @@ _BY_STATUS: dict[int, tuple[type[KubernetesError], str]] = {
         ),
     ),
     410: (HistoryExpired, "List the resources again, and restart the watch from the new resourceVersion."),
-    422: (ResourceInvalid, _FIX_REQUEST),
+    422: (ResourceInvalid, _INVALID_REQUEST_HINT),
 }
-_TITLE = re.compile(r"<title>\s*([^<]*?)\s*</title>", re.IGNORECASE)
+_HTML_TITLE = re.compile(r"<title>\s*([^<]*?)\s*</title>", re.IGNORECASE)
 _CERTIFICATE_ALERT = re.compile(r"ALERT_(CERTIFICATE_EXPIRED|BAD_CERTIFICATE)")  # OpenSSL's names
 JSON = "application/json"
 Result = TypeVar("Result")
 _CONNECT_SECONDS = 3.0
-_RETRIES = 10
-_BROKEN_SECONDS = 1.0
-_SECONDS = re.compile(r"[+-]?[0-9]{1,9}")  # the syntax that Go's strconv.Atoi accepts
+_MAX_RETRIES = 10
+_RECONNECT_DELAY_SECONDS = 1.0
+_RETRY_AFTER_PATTERN = re.compile(r"[+-]?[0-9]{1,9}")  # the syntax that Go's strconv.Atoi accepts
 WatchKind = Literal["ADDED", "MODIFIED", "DELETED", "BOOKMARK"]
-_SILENCE_SECONDS = 10.0
+_DEFAULT_TIMEOUT_SECONDS = 10.0
 _WATCH_SLACK_SECONDS = 5.0
-_PAGE = "500"
+_PAGE_SIZE = "500"
 # ConfigException and OSError occur if a certificate or token file is missing or empty.
-FAILURES = (urllib3.exceptions.HTTPError, ApiException, ConfigException, OSError)
+TRANSPORT_ERRORS = (urllib3.exceptions.HTTPError, ApiException, ConfigException, OSError)
 
 
 def sleep(seconds: float) -> None:
@@ -129,12 +129,12 @@ class CallLimits:
     A call with these limits raises ApiSlow if it times out while the server still responds to other requests.
     """
 
-    silence_seconds: float
+    attempt_seconds: float
     total_seconds: float
     pause: Pause = sleep
 
 
-Seconds = float | CallLimits
+CallTimeout = float | CallLimits
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,7 +142,7 @@ class WatchEvent:
     """An event in a watch stream. The document of a BOOKMARK event contains only a newer resourceVersion."""
 
     kind: WatchKind
-    document: Document
+    document: KubernetesObject
 
 
 class KubernetesApi:
@@ -155,29 +155,33 @@ class KubernetesApi:
 
     def __init__(
         self,
-        login: Login,
+        login: KubernetesLogin,
         *,
         namespace: str,
-        acts_as: Sequence[tuple[str, str]] = (),
+        impersonation_headers: Sequence[tuple[str, str]] = (),
         cluster: str = "",
-        log_in: Callable[[], Login | None] = lambda: None,
+        log_in: Callable[[], KubernetesLogin | None] = lambda: None,
     ) -> None:
         self.host = str(login.configuration.host)
         self.namespace = namespace
         self.cluster = cluster or self.host
-        self._acts_as = acts_as
+        self._impersonation_headers = impersonation_headers
         self._log_in = log_in
         self._login_lock = threading.Lock()  # a credential plug-in may prompt the user or open a browser
-        self._transport = Transport(login)
+        self._transport = KubernetesTransport(login)
 
     def close(self) -> None:
         self._transport.close()
 
-    def get(self, path: str, *, seconds: Seconds = _SILENCE_SECONDS, accept: str = JSON, **query: str) -> Document:
+    def get(
+        self, path: str, *, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS, accept: str = JSON, **query: str
+    ) -> KubernetesObject:
         """Return the object or list at an API path. Raises ResourceMissing if it does not exist."""
-        return self._ask("GET", path, query=query, accept=accept, seconds=seconds)
+        return self._request_json("GET", path, query=query, accept=accept, seconds=seconds)
 
-    def pages(self, path: str, *, seconds: Seconds = _SILENCE_SECONDS, accept: str = JSON) -> Iterator[Document]:
+    def pages(
+        self, path: str, *, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS, accept: str = JSON
+    ) -> Iterator[KubernetesObject]:
         """Yield all pages of a collection at one resourceVersion. `seconds` applies to each page.
 
         If that version expires (after five minutes), the last page contains the entire collection at a newer version,
@@ -187,7 +191,7 @@ class KubernetesApi:
         while True:
             try:
                 query = {"continue": continue_token} if continue_token else {}
-                page = self.get(path, seconds=seconds, accept=accept, limit=_PAGE, **query)
+                page = self.get(path, seconds=seconds, accept=accept, limit=_PAGE_SIZE, **query)
             except HistoryExpired:
                 if not continue_token:
                     raise
@@ -198,25 +202,25 @@ class KubernetesApi:
             if not continue_token:
                 return
 
-    def check(self, path: str, *, seconds: float = _SILENCE_SECONDS) -> tuple[bool, str]:
+    def check_health(self, path: str, *, seconds: float = _DEFAULT_TIMEOUT_SECONDS) -> tuple[bool, str]:
         """Query a health endpoint such as /readyz, and return whether it passed along with the response text."""
-        response = self._request("GET", path, seconds=seconds, failures=(500, 503))
+        response = self._request("GET", path, seconds=seconds, allowed_statuses=(500, 503))
         return response.status == 200, response.data.decode(errors="replace")
 
-    def text(self, path: str, *, seconds: float = _SILENCE_SECONDS, **query: str) -> str:
+    def get_text(self, path: str, *, seconds: float = _DEFAULT_TIMEOUT_SECONDS, **query: str) -> str:
         """Return a plain-text resource, such as a pod's log. Raises ResourceMissing if it does not exist."""
         return self._request("GET", path, query=query, accept="*/*", seconds=seconds).data.decode(errors="replace")
 
-    def websocket(self, path: str, query: Sequence[tuple[str, str]], *, protocol: str, seconds: float) -> Stream:
+    def websocket(self, path: str, query: Sequence[tuple[str, str]], *, protocol: str, seconds: float) -> PodStream:
         """Open a stream to a pod's `exec` or `portforward` endpoint within `seconds`. The caller must close it."""
         import websocket  # noqa: PLC0415 - websocket-client is needed only for etcd in pods
 
-        from etcd_dr.adapters.kubernetes.stream import Stream  # noqa: PLC0415 - imports websocket
+        from etcd_dr.adapters.kubernetes.stream import PodStream  # noqa: PLC0415 - imports websocket
 
         url = f"ws{self.host.removeprefix('http').rstrip('/')}{path}?{urlencode(query, quote_via=quote)}"
 
-        def upgrade(transport: Transport, headers: dict[str, str]) -> Stream:
-            lines = [f"{name}: {value}" for name, value in (*headers.items(), *self._acts_as)]
+        def upgrade(transport: KubernetesTransport, headers: dict[str, str]) -> PodStream:
+            lines = [f"{name}: {value}" for name, value in (*headers.items(), *self._impersonation_headers)]
             connection = transport.connect(seconds=seconds)
             try:
                 upgraded = websocket.create_connection(
@@ -230,51 +234,65 @@ class KubernetesApi:
                 )
             except websocket.WebSocketBadStatusException as error:
                 body = error.resp_body or b""
-                raise from_answer(error.status_code, body, call=f"GET {path}", subject=self.host) from error
-            return Stream(upgraded, connection)
+                raise error_from_response(error.status_code, body, call=f"GET {path}", subject=self.host) from error
+            return PodStream(upgraded, connection)
 
         try:
-            return self._authenticated("GET", path, upgrade)
-        except (websocket.WebSocketException, http.client.HTTPException, *FAILURES) as error:
-            raise _from_network(error, call=f"GET {path}", subject=self.host) from error
+            return self._send_authenticated("GET", path, upgrade)
+        except (websocket.WebSocketException, http.client.HTTPException, *TRANSPORT_ERRORS) as error:
+            raise _network_error(error, call=f"GET {path}", subject=self.host) from error
 
     def create(
-        self, path: str, body: Mapping[str, Any] | bytes, *, seconds: Seconds = _SILENCE_SECONDS, **options: Any
-    ) -> Document:
+        self,
+        path: str,
+        body: Mapping[str, Any] | bytes,
+        *,
+        seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS,
+        **options: Any,
+    ) -> KubernetesObject:
         """Create an object in the collection at `path`. Raises ResourceConflict if it already exists.
 
         `options` can include the `content_type` of an already serialized body, and `query` parameters.
         """
-        return self._ask("POST", path, body=body, seconds=seconds, **options)
+        return self._request_json("POST", path, body=body, seconds=seconds, **options)
 
     def replace(
-        self, path: str, body: Mapping[str, Any] | bytes, *, seconds: Seconds = _SILENCE_SECONDS, **options: Any
-    ) -> Document:
+        self,
+        path: str,
+        body: Mapping[str, Any] | bytes,
+        *,
+        seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS,
+        **options: Any,
+    ) -> KubernetesObject:
         """Replace an object. Accepts the same options as `create`.
 
         Raises ResourceConflict if the body contains an outdated resourceVersion.
         """
-        return self._ask("PUT", path, body=body, seconds=seconds, **options)
+        return self._request_json("PUT", path, body=body, seconds=seconds, **options)
 
     def merge(
-        self, path: str, body: Mapping[str, Any], *, seconds: Seconds = _SILENCE_SECONDS, **query: str
-    ) -> Document:
+        self, path: str, body: Mapping[str, Any], *, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS, **query: str
+    ) -> KubernetesObject:
         """Apply a JSON merge patch. Raises ResourceConflict if the patch contains an outdated resourceVersion."""
         content_type = "application/merge-patch+json"
-        return self._ask("PATCH", path, query=query, body=body, content_type=content_type, seconds=seconds)
+        return self._request_json("PATCH", path, query=query, body=body, content_type=content_type, seconds=seconds)
 
-    def apply(self, path: str, body: Mapping[str, Any], *, owner: str) -> Document:
+    def apply(self, path: str, body: Mapping[str, Any], *, owner: str) -> KubernetesObject:
         """Update an object with server-side apply, which removes the fields that `owner` no longer sets."""
         query = {"fieldManager": owner, "force": "true"}
         content_type = "application/apply-patch+yaml"  # JSON is valid YAML
-        return self._ask("PATCH", path, query=query, body=body, content_type=content_type, seconds=_SILENCE_SECONDS)
+        return self._request_json(
+            "PATCH", path, query=query, body=body, content_type=content_type, seconds=_DEFAULT_TIMEOUT_SECONDS
+        )
 
-    def delete(self, path: str, *, uid: str | None = None, seconds: Seconds = _SILENCE_SECONDS) -> None:
+    def delete(self, path: str, *, uid: str | None = None, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS) -> None:
         """Delete an object. Raises ResourceMissing if it does not exist, and ResourceConflict if its UID differs."""
-        self._ask("DELETE", path, body=None if uid is None else {"preconditions": {"uid": uid}}, seconds=seconds)
+        self._request_json(
+            "DELETE", path, body=None if uid is None else {"preconditions": {"uid": uid}}, seconds=seconds
+        )
 
     @contextmanager
-    def watch(self, path: str, *, since: str, seconds: int) -> Iterator[Watch]:
+    def watch(self, path: str, *, since: str, seconds: int) -> Iterator[ResourceWatch]:
         """Watch a collection from the resourceVersion `since`. The server closes the watch after `seconds`.
 
         Raises HistoryExpired, on entry or during iteration, if the server no longer has that version.
@@ -284,28 +302,34 @@ class KubernetesApi:
         call = f"WATCH {path}"
         subject = self.host
         try:
-            response = self._send("GET", target, seconds=seconds + _WATCH_SLACK_SECONDS, is_read=False)
+            response = self._send("GET", target, seconds=seconds + _WATCH_SLACK_SECONDS, preload_content=False)
             if response.status != 200:
-                raise from_answer(response.status, response.data, call=call, subject=subject)
-        except FAILURES as error:
-            raise _from_network(error, call=call, subject=subject) from error
+                raise error_from_response(response.status, response.data, call=call, subject=subject)
+        except TRANSPORT_ERRORS as error:
+            raise _network_error(error, call=call, subject=subject) from error
         try:
-            yield Watch(response, call=call, subject=subject)
+            yield ResourceWatch(response, call=call, subject=subject)
         finally:
             response.close()
 
-    def _ask(
-        self, method: str, path: str, *, seconds: Seconds, body: Mapping[str, Any] | bytes | None = None, **options: Any
-    ) -> Document:
+    def _request_json(
+        self,
+        method: str,
+        path: str,
+        *,
+        seconds: CallTimeout,
+        body: Mapping[str, Any] | bytes | None = None,
+        **options: Any,
+    ) -> KubernetesObject:
         if body is not None and not isinstance(body, bytes):
             body = json.dumps(body).encode()
         response = self._request(method, path, seconds=seconds, body=body, **options)
         try:
             document = json.loads(response.data)
         except ValueError as error:
-            raise _not_the_api(error, call=f"{method} {path}", subject=self.host) from error
+            raise _unexpected_response_error(error, call=f"{method} {path}", subject=self.host) from error
         if not isinstance(document, dict):
-            raise _not_the_api("expected a JSON object", call=f"{method} {path}", subject=self.host)
+            raise _unexpected_response_error("expected a JSON object", call=f"{method} {path}", subject=self.host)
         return document
 
     def _request(
@@ -313,9 +337,9 @@ class KubernetesApi:
         method: str,
         path: str,
         *,
-        seconds: Seconds,
+        seconds: CallTimeout,
         query: Mapping[str, str] | None = None,
-        failures: tuple[int, ...] = (),
+        allowed_statuses: tuple[int, ...] = (),
         **options: Any,
     ) -> urllib3.BaseHTTPResponse:
         """Send a request with retries, and return the fully read response.
@@ -333,25 +357,27 @@ class KubernetesApi:
             attempts += 1
             started_at = time.monotonic()
             cause = None
-            limit = min(limits.silence_seconds, limits.total_seconds - elapsed)
+            limit = min(limits.attempt_seconds, limits.total_seconds - elapsed)
             try:
                 response = self._send(method, path, seconds=limit, **options)
-                if 200 <= response.status <= 299 or response.status in failures:
+                if 200 <= response.status <= 299 or response.status in allowed_statuses:
                     return response
-                error = from_answer(response.status, response.data, call=call, subject=self.host)
-                wait = _asked_wait(response)
+                error = error_from_response(response.status, response.data, call=call, subject=self.host)
+                wait = _retry_after_seconds(response)
                 is_slow = response.status == 504
-            except FAILURES as caught:
+            except TRANSPORT_ERRORS as caught:
                 cause = caught
-                error = _from_network(cause, call=call, subject=self.host)
-                wait = _wait_for_another(method, cause, tries=attempts, is_patient=has_call_limits)
-                is_slow = _is_silence(cause)
+                error = _network_error(cause, call=call, subject=self.host)
+                wait = _reconnect_delay(method, cause, attempts=attempts, has_call_limits=has_call_limits)
+                is_slow = _is_io_timeout(cause)
             elapsed += time.monotonic() - started_at
-            if wait is None or attempts > _RETRIES or elapsed + wait >= limits.total_seconds:
-                if has_call_limits and is_slow and (cause is None or self._answers()):
-                    error = _as_slow(error, seconds=limit)
-                retry_after = wait if cause is None and attempts <= _RETRIES else None
-                raise _with_tries(error, tries=attempts, seconds=elapsed, asked_seconds=retry_after) from cause
+            if wait is None or attempts > _MAX_RETRIES or elapsed + wait >= limits.total_seconds:
+                if has_call_limits and is_slow and (cause is None or self._is_responding()):
+                    error = _slow_request_error(error, seconds=limit)
+                retry_after = wait if cause is None and attempts <= _MAX_RETRIES else None
+                raise _add_retry_details(
+                    error, attempts=attempts, seconds=elapsed, retry_after_seconds=retry_after
+                ) from cause
             limits.pause(wait)
             elapsed += wait
 
@@ -364,21 +390,21 @@ class KubernetesApi:
         body: bytes | None = None,
         content_type: str = JSON,
         accept: str = JSON,
-        is_read: bool = True,
+        preload_content: bool = True,
     ) -> urllib3.BaseHTTPResponse:
         """Send one request and return the response.
 
         Raises ApiDenied if the credentials are rejected. The caller must convert `TRANSPORT_ERRORS`.
         """
 
-        def send(transport: Transport, login_headers: dict[str, str]) -> urllib3.BaseHTTPResponse:
+        def send(transport: KubernetesTransport, login_headers: dict[str, str]) -> urllib3.BaseHTTPResponse:
             headers = {"Accept": accept, **login_headers}
             if body is not None:
                 headers["Content-Type"] = content_type
             request_headers: Any = headers
-            if self._acts_as:  # a dict cannot hold repeated Impersonate-Group headers
+            if self._impersonation_headers:  # a dict cannot hold repeated Impersonate-Group headers
                 request_headers = urllib3.HTTPHeaderDict(headers)
-                for header, value in self._acts_as:
+                for header, value in self._impersonation_headers:
                     request_headers.add(header, value)
             response = transport.pool.urlopen(
                 method,
@@ -389,15 +415,19 @@ class KubernetesApi:
                 retries=False,
                 redirect=False,
                 assert_same_host=False,  # the host differs if a proxy is used
-                preload_content=is_read,
+                preload_content=preload_content,
             )
             if response.status == 401:
-                raise from_answer(401, response.data, call=f"{method} {target.partition('?')[0]}", subject=self.host)
+                raise error_from_response(
+                    401, response.data, call=f"{method} {target.partition('?')[0]}", subject=self.host
+                )
             return response
 
-        return self._authenticated(method, target, send)
+        return self._send_authenticated(method, target, send)
 
-    def _authenticated(self, method: str, target: str, send: Callable[[Transport, dict[str, str]], Result]) -> Result:
+    def _send_authenticated(
+        self, method: str, target: str, send: Callable[[KubernetesTransport, dict[str, str]], Result]
+    ) -> Result:
         """Call `send` with current credentials. If they are rejected, log in again and call it once more."""
         with self._login_lock:
             if self._transport.is_expired:
@@ -406,7 +436,7 @@ class KubernetesApi:
             headers = transport.headers(method, target)
         try:
             return send(transport, headers)
-        except (ApiDenied, *FAILURES) as error:
+        except (ApiDenied, *TRANSPORT_ERRORS) as error:
             if not _is_login_rejected(error):
                 raise
             with self._login_lock:
@@ -422,16 +452,16 @@ class KubernetesApi:
         """Replace the transport, because a TLS connection keeps the client certificate that it was opened with."""
         if (login := self._log_in()) is not None:
             previous = self._transport
-            self._transport = Transport(login)
+            self._transport = KubernetesTransport(login)
             previous.close()
 
-    def _answers(self) -> bool:
+    def _is_responding(self) -> bool:
         """Return whether the API server currently responds to requests."""
         try:
             return self._send("GET", "/livez", seconds=_CONNECT_SECONDS).status not in (502, 503, 504)
         except ApiDenied:
             return True
-        except FAILURES:
+        except TRANSPORT_ERRORS:
             return False
 
 
@@ -442,34 +472,36 @@ def _is_login_rejected(error: Exception) -> bool:
     return _CERTIFICATE_ALERT.search(str(error)) is not None
 
 
-def _asked_wait(response: urllib3.BaseHTTPResponse) -> float | None:
+def _retry_after_seconds(response: urllib3.BaseHTTPResponse) -> float | None:
     """Return the retry delay that the server requested, or None if it did not request a retry."""
     header = response.headers.get("Retry-After", "").strip()
-    should_retry = (response.status == 429 or response.status >= 500) and _SECONDS.fullmatch(header)
+    should_retry = (response.status == 429 or response.status >= 500) and _RETRY_AFTER_PATTERN.fullmatch(header)
     return max(0.0, float(header)) if should_retry else None
 
 
-def _wait_for_another(method: str, cause: Exception, *, tries: int, is_patient: bool) -> float | None:
+def _reconnect_delay(method: str, cause: Exception, *, attempts: int, has_call_limits: bool) -> float | None:
     """Return the delay in seconds before retrying after a network error, or None if the request must not be retried."""
-    if not _is_broken(cause):
+    if not _is_disconnect(cause):
         return None
-    if tries == 1:
-        return 0.0 if method == "GET" or is_patient else None
-    return _BROKEN_SECONDS if method == "GET" else None
+    if attempts == 1:
+        return 0.0 if method == "GET" or has_call_limits else None
+    return _RECONNECT_DELAY_SECONDS if method == "GET" else None
 
 
-def _with_tries(error: KubernetesError, *, tries: int, seconds: float, asked_seconds: float | None) -> KubernetesError:
+def _add_retry_details(
+    error: KubernetesError, *, attempts: int, seconds: float, retry_after_seconds: float | None
+) -> KubernetesError:
     """Add the attempt count, the elapsed time and any Retry-After delay that exceeded the timeout to an error."""
-    details = [f"{tries} attempts in {seconds:.0f} s"] if tries > 1 else []
-    if asked_seconds is not None:
-        details += [f"Retry-After: {asked_seconds:.0f} s"]
+    details = [f"{attempts} attempts in {seconds:.0f} s"] if attempts > 1 else []
+    if retry_after_seconds is not None:
+        details += [f"Retry-After: {retry_after_seconds:.0f} s"]
     if details:
         error.message += f" ({', '.join(details)})"
-        error.context = {**error.context, "attempts": tries, "duration_seconds": round(seconds, 1)}
+        error.context = {**error.context, "attempts": attempts, "duration_seconds": round(seconds, 1)}
     return error
 
 
-class Watch:
+class ResourceWatch:
     """An iterable of watch events. Another thread can call `stop` to interrupt the iteration."""
 
     def __init__(self, response: urllib3.BaseHTTPResponse, *, call: str, subject: str) -> None:
@@ -493,61 +525,61 @@ class Watch:
             # Without a chunk size, each chunk is delivered as soon as it arrives.
             for chunk in self._response.stream(None):
                 *lines, partial_line = (partial_line + chunk).split(b"\n")
-                yield from (self._change(line) for line in lines if line)
+                yield from (self._parse_event(line) for line in lines if line)
         except (urllib3.exceptions.HTTPError, OSError) as error:
             # Load balancers close idle watches, and HTTP/1.1 has no pings. As in client-go (streamwatcher.go), this is
             # not an error. The caller starts a new watch from the last version.
-            if not self._is_stopped.is_set() and not _is_broken(error):
-                raise _from_network(error, call=self._call, subject=self._subject) from error
+            if not self._is_stopped.is_set() and not _is_disconnect(error):
+                raise _network_error(error, call=self._call, subject=self._subject) from error
 
-    def _change(self, line: bytes) -> WatchEvent:
+    def _parse_event(self, line: bytes) -> WatchEvent:
         try:
             event = json.loads(line)
             kind = event["type"]
             document = event["object"]
         except (ValueError, TypeError, KeyError) as error:
-            raise _not_the_api(error, call=self._call, subject=self._subject) from error
+            raise _unexpected_response_error(error, call=self._call, subject=self._subject) from error
         if kind == "ERROR":
-            raise _from_status(int(document.get("code") or 500), document, call=self._call, subject=self._subject)
+            raise _error_from_status(int(document.get("code") or 500), document, call=self._call, subject=self._subject)
         return WatchEvent(kind, document)
 
 
-def from_answer(status: int, body: bytes, *, call: str, subject: str) -> KubernetesError:
+def error_from_response(status: int, body: bytes, *, call: str, subject: str) -> KubernetesError:
     """Convert an HTTP error response to a KubernetesError. The body may be an HTML page from a proxy."""
     try:
         parsed = json.loads(body)
     except ValueError:
         parsed = None
     document = parsed if isinstance(parsed, dict) else {}
-    message = document.get("message") or _words_of(body)
-    return _from_status(status, {**document, "message": message}, call=call, subject=subject)
+    message = document.get("message") or _summarize_body(body)
+    return _error_from_status(status, {**document, "message": message}, call=call, subject=subject)
 
 
-def _from_status(status: int, document: dict[str, Any], *, call: str, subject: str) -> KubernetesError:
+def _error_from_status(status: int, document: dict[str, Any], *, call: str, subject: str) -> KubernetesError:
     """Convert a Kubernetes Status object from a response or a watch event to a KubernetesError."""
     default_class = ApiUnreachable if status == 429 or status >= 500 else KubernetesError
-    error_class, next_step = _BY_STATUS.get(status, (default_class, _AGAIN))
+    error_class, next_step = _ERRORS_BY_STATUS.get(status, (default_class, _UNAVAILABLE_HINT))
     message = " ".join(str(document.get("message") or f"HTTP {status}").split())
     return error_class(
-        f"{call}: {message[:_DETAIL_LIMIT]}",
+        f"{call}: {message[:_MAX_DETAIL_LENGTH]}",
         subject=subject,
         next_step=next_step,
         context={"call": call, "status": status, "reason": str(document.get("reason") or "")},
     )
 
 
-def _from_network(error: Exception, *, call: str, subject: str) -> ApiUnreachable:
+def _network_error(error: Exception, *, call: str, subject: str) -> ApiUnreachable:
     """Convert a connection failure or timeout to ApiUnreachable."""
     # If the TLS handshake fails while the library requests a token, the details are in `reason`.
     text = str(error.reason).replace("\n", ": ") if isinstance(error, ApiException) else str(error).partition("\n")[0]
-    detail = text[:_DETAIL_LIMIT] or type(error).__name__
+    detail = text[:_MAX_DETAIL_LENGTH] or type(error).__name__
     context: dict[str, str | int | float | bool | None] = {"call": call, "kind": type(error).__name__}
     # Compare the exact type, because urllib3 reports "connection refused" with a subclass of this error.
     if type(error) is urllib3.exceptions.ConnectTimeoutError or _has_no_route(error):
         context["reason"] = "dropped"
     elif "CERTIFICATE_VERIFY_FAILED" in detail:
         context["reason"] = "certificate"
-    return ApiUnreachable(f"{call}: {detail}", subject=subject, next_step=_AGAIN, context=context)
+    return ApiUnreachable(f"{call}: {detail}", subject=subject, next_step=_UNAVAILABLE_HINT, context=context)
 
 
 def _has_no_route(error: Exception) -> bool:
@@ -556,20 +588,20 @@ def _has_no_route(error: Exception) -> bool:
     return isinstance(cause, OSError) and cause.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH)
 
 
-def _as_slow(error: KubernetesError, *, seconds: float) -> ApiSlow:
+def _slow_request_error(error: KubernetesError, *, seconds: float) -> ApiSlow:
     """Convert an error to ApiSlow. `seconds` is the timeout that the request exceeded."""
     message = error.message
     if "status" not in error.context:
         message = (
             f"{error.context['call']}: timed out after {seconds:.0f} s (the API server is responding to other requests)"
         )
-    return ApiSlow(message, subject=error.subject, next_step=_SLOW, context=error.context)
+    return ApiSlow(message, subject=error.subject, next_step=_SLOW_REQUEST_HINT, context=error.context)
 
 
-def _not_the_api(detail: object, *, call: str, subject: str) -> KubernetesError:
+def _unexpected_response_error(detail: object, *, call: str, subject: str) -> KubernetesError:
     """Build the error for a malformed response, which indicates that the server is not a Kubernetes API server."""
     return KubernetesError(
-        f"{call}: the response is not from a Kubernetes API server: {str(detail)[:_DETAIL_LIMIT]}",
+        f"{call}: the response is not from a Kubernetes API server: {str(detail)[:_MAX_DETAIL_LENGTH]}",
         subject=subject,
         next_step=hint(
             "Check the server address in the kubeconfig and any proxy in front of the API server. To test the "
@@ -579,22 +611,22 @@ def _not_the_api(detail: object, *, call: str, subject: str) -> KubernetesError:
     )
 
 
-def _is_silence(error: Exception) -> bool:
+def _is_io_timeout(error: Exception) -> bool:
     """Return whether a read or write timed out on an established connection."""
     return isinstance(error, urllib3.exceptions.ReadTimeoutError) or (
         isinstance(error, urllib3.exceptions.ProtocolError) and isinstance(error.args[-1], TimeoutError)
     )
 
 
-def _is_broken(error: Exception) -> bool:
+def _is_disconnect(error: Exception) -> bool:
     """Return whether the peer closed the connection before the response was complete."""
     if isinstance(error, urllib3.exceptions.SSLError):  # some load balancers disconnect without a TLS shutdown
         return isinstance(error.args[0], ssl.SSLEOFError | ssl.SSLZeroReturnError)
-    return isinstance(error, urllib3.exceptions.ProtocolError) and not _is_silence(error)
+    return isinstance(error, urllib3.exceptions.ProtocolError) and not _is_io_timeout(error)
 
 
-def _words_of(body: bytes) -> str:
+def _summarize_body(body: bytes) -> str:
     """Return the title of an HTML error page, or the start of any other body."""
     text = body.decode(errors="replace")
-    title = _TITLE.search(text)
-    return title[1] if title else text[:_DETAIL_LIMIT]
+    title = _HTML_TITLE.search(text)
+    return title[1] if title else text[:_MAX_DETAIL_LENGTH]

@@ -16,19 +16,19 @@ from urllib.parse import urlsplit
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.fields import parse_time
 from etcd_dr.adapters.kubernetes.login import open_server
-from etcd_dr.domain.left_behind import WEBHOOK_KINDS, ClosedWebhook
 from etcd_dr.domain.members.observation import KubernetesStatus, NodeReadiness, SigningRequest
-from etcd_dr.domain.text import one_line
+from etcd_dr.domain.stale_state import WEBHOOK_KINDS, BlockingWebhook
+from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import ApiDenied, ResourceConflict, ResourceInvalid, ResourceMissing
-from etcd_dr.ports.kubernetes import ApiAccess, Document, Lead, PodTrial
+from etcd_dr.ports.kubernetes import ApiAccess, KubernetesObject, LeaderLease, PodTrial
 
-_REQUESTS = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
-_LONGEST = 300
-_WEBHOOKS = "/apis/admissionregistration.k8s.io/v1"
-_LEASES = "/apis/coordination.k8s.io/v1/namespaces/{}/leases"
-_POD = "trial"
-_NOT_SHOWN = "the kube-apiserver pods are not registered yet"
-_RAN = ("Running", "Succeeded")
+_CSR_PATH = "/apis/certificates.k8s.io/v1/certificatesigningrequests"
+_MAX_REASON_LENGTH = 300
+_WEBHOOKS_PATH = "/apis/admissionregistration.k8s.io/v1"
+_LEASES_PATH = "/apis/coordination.k8s.io/v1/namespaces/{}/leases"
+_TEST_POD_NAME = "trial"
+_NO_API_SERVER_PODS = "the kube-apiserver pods are not registered yet"
+_STARTED_PHASES = ("Running", "Succeeded")
 
 
 class KubeApiServer:
@@ -38,38 +38,38 @@ class KubeApiServer:
         self._api = api
         self._host = host
 
-    def unready(self, *, deadline: float) -> tuple[str, ...]:
-        is_ready, output = self._api.check("/readyz", seconds=deadline)
+    def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]:
+        is_ready, output = self._api.check_health("/readyz", seconds=deadline)
         failed = tuple(line[3:].partition(" ")[0] for line in output.splitlines() if line.startswith("[-]"))
         if is_ready:
             return ()
         return failed or ("readyz",)
 
-    def lead(self, component: str, *, deadline: float) -> Lead | None:
+    def leader_lease(self, component: str, *, deadline: float) -> LeaderLease | None:
         try:
-            lease = self._api.get(f"{_LEASES.format('kube-system')}/{component}", seconds=deadline)
+            lease = self._api.get(f"{_LEASES_PATH.format('kube-system')}/{component}", seconds=deadline)
         except ResourceMissing:
             return None
         holder = str(lease.get("spec", {}).get("holderIdentity") or "")
-        return Lead(component, holder, _revision(lease)) if holder else None
+        return LeaderLease(component, holder, _revision(lease)) if holder else None
 
-    def end_lead(self, lead: Lead, *, deadline: float) -> bool:
+    def release_leader_lease(self, lead: LeaderLease, *, deadline: float) -> bool:
         # Write the same values as a leader that releases its lease (client-go, leaderelection, release).
         released = {
             "metadata": {"resourceVersion": str(lead.revision)},
             "spec": {"holderIdentity": "", "leaseDurationSeconds": 1},
         }
         try:
-            self._api.merge(f"{_LEASES.format('kube-system')}/{lead.component}", released, seconds=deadline)
+            self._api.merge(f"{_LEASES_PATH.format('kube-system')}/{lead.component}", released, seconds=deadline)
         except ResourceConflict:
             return False
         return True
 
-    def lacking(self, *, since: int, deadline: float) -> tuple[str, ...]:
-        servers = self._servers(deadline)
+    def control_plane_problems(self, *, since: int, deadline: float) -> tuple[str, ...]:
+        servers = self._list_api_server_pods(deadline)
         if not servers:
-            return (_NOT_SHOWN,)
-        unresponsive_nodes = self.silent_nodes(since=since, deadline=deadline)
+            return (_NO_API_SERVER_PODS,)
+        unresponsive_nodes = self.unresponsive_nodes(since=since, deadline=deadline)
         endpoints = self._api.get("/api/v1/namespaces/default/endpoints/kubernetes", seconds=deadline)
         endpoint_ips = {
             endpoint["ip"] for subset in endpoints.get("subsets") or () for endpoint in subset.get("addresses") or ()
@@ -78,36 +78,36 @@ class KubeApiServer:
         for server in servers:
             node = str(server["spec"].get("nodeName") or "")
             address = (server.get("status") or {}).get("hostIP")
-            if node in unresponsive_nodes or not self._is_ready(node, deadline):
+            if node in unresponsive_nodes or not self._is_node_ready(node, deadline):
                 problems.append(f"node {node} is not ready")
             elif address not in endpoint_ips:
                 problems.append(f"node {node} is not an endpoint of the kubernetes Service")
         return tuple(problems)
 
-    def silent_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
-        listing = self._api.get(_LEASES.format("kube-node-lease"), seconds=deadline)
+    def unresponsive_nodes(self, *, since: int, deadline: float) -> tuple[str, ...]:
+        listing = self._api.get(_LEASES_PATH.format("kube-node-lease"), seconds=deadline)
         return tuple(
             str(lease["metadata"]["name"]) for lease in listing.get("items") or () if _revision(lease) <= since
         )
 
-    def closed_webhooks(self, *, deadline: float) -> tuple[ClosedWebhook, ...]:
+    def unavailable_webhooks(self, *, deadline: float) -> tuple[BlockingWebhook, ...]:
         webhooks = []
         for kind in WEBHOOK_KINDS:
-            listing = self._api.get(f"{_WEBHOOKS}/{kind.lower()}s", seconds=deadline)
+            listing = self._api.get(f"{_WEBHOOKS_PATH}/{kind.lower()}s", seconds=deadline)
             for configuration in listing.get("items") or ():
                 for index, webhook in enumerate(configuration.get("webhooks") or ()):
                     service_ref = (webhook.get("clientConfig") or {}).get("service")
                     if webhook.get("failurePolicy") != "Fail" or not service_ref:
                         continue
-                    exists, has_backend = self._leads(service_ref, deadline)
+                    exists, has_backend = self._check_service(service_ref, deadline)
                     if not has_backend:
                         name = configuration["metadata"]["name"]
                         service = f"{service_ref['namespace']}/{service_ref['name']}"
                         fields = {"kind": kind, "configuration": name, "place": index, "service": service}
-                        webhooks.append(ClosedWebhook(**fields, is_missing=not exists))
+                        webhooks.append(BlockingWebhook(**fields, is_missing=not exists))
         return tuple(webhooks)
 
-    def _leads(self, service_ref: Document, deadline: float) -> tuple[bool, bool]:
+    def _check_service(self, service_ref: KubernetesObject, deadline: float) -> tuple[bool, bool]:
         """Return whether a Service exists and whether it has a backend."""
         namespace_path = f"/api/v1/namespaces/{service_ref['namespace']}"
         try:
@@ -122,42 +122,42 @@ class KubeApiServer:
             return True, False
         return True, any(subset.get("addresses") for subset in endpoints.get("subsets") or ())
 
-    def try_out(self, name: str, *, deadline: float) -> PodTrial:
+    def advance_trial(self, name: str, *, deadline: float) -> PodTrial:
         pods = f"/api/v1/namespaces/{name}/pods"
         try:
-            pod = self._api.get(f"{pods}/{_POD}", seconds=deadline)
+            pod = self._api.get(f"{pods}/{_TEST_POD_NAME}", seconds=deadline)
         except ResourceMissing:
             try:
                 self._api.get(f"/api/v1/namespaces/{name}/serviceaccounts/default", seconds=deadline)
             except ResourceMissing:
-                self._ensure("/api/v1/namespaces", {"metadata": {"name": name}}, deadline)
+                self._create_if_missing("/api/v1/namespaces", {"metadata": {"name": name}}, deadline)
                 return PodTrial(
                     "waiting for kube-controller-manager to create the default service account in the test namespace"
                 )
-            servers = self._servers(deadline)
+            servers = self._list_api_server_pods(deadline)
             if not servers:
-                return PodTrial(_NOT_SHOWN)
+                return PodTrial(_NO_API_SERVER_PODS)
             try:
                 on_same_host = [
                     server for server in servers if (server.get("status") or {}).get("hostIP") == self._host
                 ]
-                self._ensure(pods, _pod(on_same_host or servers), deadline)
+                self._create_if_missing(pods, _build_test_pod(on_same_host or servers), deadline)
             except (ApiDenied, ResourceInvalid) as error:
                 if "is being terminated" in error.message:
                     return PodTrial("the namespace of a previous test pod is still terminating")
-                return PodTrial("", refused=error.message)
+                return PodTrial("", rejection=error.message)
             return PodTrial("waiting for kube-scheduler to schedule the test pod")
-        return self._how_far(pod, name, deadline)
+        return self._test_pod_progress(pod, name, deadline)
 
     def nodes_and_requests(self, *, deadline: float) -> KubernetesStatus:
         nodes = self._api.get("/api/v1/nodes", seconds=deadline)
-        requests = self._api.get(_REQUESTS, seconds=deadline)
+        requests = self._api.get(_CSR_PATH, seconds=deadline)
         return KubernetesStatus(
             nodes=tuple(map(_readiness, nodes.get("items") or ())),
-            requests=_waiting(requests.get("items") or ()),
+            requests=_pending_signing_requests(requests.get("items") or ()),
         )
 
-    def end_trial(self, name: str, *, deadline: float) -> None:
+    def delete_trial(self, name: str, *, deadline: float) -> None:
         try:
             self._api.delete(f"/api/v1/namespaces/{name}", seconds=deadline)
         except (ResourceMissing, ResourceConflict):
@@ -166,40 +166,44 @@ class KubeApiServer:
     def close(self) -> None:
         self._api.close()
 
-    def _how_far(self, pod: Document, namespace: str, deadline: float) -> PodTrial:
+    def _test_pod_progress(self, pod: KubernetesObject, namespace: str, deadline: float) -> PodTrial:
         node = str(pod["spec"].get("nodeName") or "")
         status = pod.get("status") or {}
         # Also check the container state. A finished pod's phase changes only after the kubelet removes its sandbox.
         states = [
             container.get("state") or {}
             for container in status.get("containerStatuses") or ()
-            if container["name"] == _POD
+            if container["name"] == _TEST_POD_NAME
         ]
-        if status.get("phase") in _RAN or any(state.get("terminated", {}).get("exitCode") == 0 for state in states):
+        if status.get("phase") in _STARTED_PHASES or any(
+            state.get("terminated", {}).get("exitCode") == 0 for state in states
+        ):
             return PodTrial("", node=node)
         if not node:
             conditions = [
                 condition for condition in status.get("conditions") or () if condition["type"] == "PodScheduled"
             ]
             messages = [str(condition.get("message") or "") for condition in conditions]
-            return PodTrial(_with("waiting for kube-scheduler to schedule the test pod", messages))
+            return PodTrial(_append_last_reason("waiting for kube-scheduler to schedule the test pod", messages))
         events = self._api.get(f"/api/v1/namespaces/{namespace}/events", seconds=deadline).get("items") or ()
         warnings = [str(event.get("message") or "") for event in events if event.get("type") == "Warning"]
-        return PodTrial(_with(f"waiting for the kubelet on {node} to start the test pod", warnings), node=node)
+        return PodTrial(
+            _append_last_reason(f"waiting for the kubelet on {node} to start the test pod", warnings), node=node
+        )
 
-    def _servers(self, deadline: float) -> list[Document]:
+    def _list_api_server_pods(self, deadline: float) -> list[KubernetesObject]:
         selector = "component=kube-apiserver,tier=control-plane"
         listing = self._api.get("/api/v1/namespaces/kube-system/pods", labelSelector=selector, seconds=deadline)
         return list(listing.get("items") or ())
 
-    def _is_ready(self, node: str, deadline: float) -> bool:
+    def _is_node_ready(self, node: str, deadline: float) -> bool:
         try:
             document = self._api.get(f"/api/v1/nodes/{node}", seconds=deadline)
         except ResourceMissing:
             return False
         return _readiness(document).is_ready
 
-    def _ensure(self, path: str, body: Mapping[str, Any], deadline: float) -> None:
+    def _create_if_missing(self, path: str, body: Mapping[str, Any], deadline: float) -> None:
         try:
             self._api.create(path, body, seconds=deadline)
         except ResourceConflict:
@@ -211,22 +215,24 @@ def open_api_server(access: ApiAccess) -> KubeApiServer:
     return KubeApiServer(open_server(access.url, access.kubeconfig), host=urlsplit(access.url).hostname or "")
 
 
-def _with(message: str, reasons: list[str]) -> str:
+def _append_last_reason(message: str, reasons: list[str]) -> str:
     """Append the last of `reasons` to a message, unless it is missing or empty."""
-    return f"{message} ({one_line(reasons[-1])[:300]})" if reasons and reasons[-1] else message
+    return f"{message} ({collapse_whitespace(reasons[-1])[:300]})" if reasons and reasons[-1] else message
 
 
-def _readiness(node: Document) -> NodeReadiness:
+def _readiness(node: KubernetesObject) -> NodeReadiness:
     conditions = (node.get("status") or {}).get("conditions") or ()
-    ready: Document = next((condition for condition in conditions if condition["type"] == "Ready"), {})
-    reason = one_line(
+    ready: KubernetesObject = next((condition for condition in conditions if condition["type"] == "Ready"), {})
+    reason = collapse_whitespace(
         str(ready.get("message") or ready.get("reason") or "the kubelet has not posted the node status yet")
     )
     since = parse_time(ready.get("lastTransitionTime"))
-    return NodeReadiness(str(node["metadata"]["name"]), ready.get("status") == "True", reason[:_LONGEST], since)
+    return NodeReadiness(
+        str(node["metadata"]["name"]), ready.get("status") == "True", reason[:_MAX_REASON_LENGTH], since
+    )
 
 
-def _waiting(requests: Sequence[Document]) -> tuple[SigningRequest, ...]:
+def _pending_signing_requests(requests: Sequence[KubernetesObject]) -> tuple[SigningRequest, ...]:
     """Return the pending certificate signing requests.
 
     A node's request is omitted if a newer request from that node to the same signer has been approved or denied.
@@ -251,18 +257,18 @@ def _waiting(requests: Sequence[Document]) -> tuple[SigningRequest, ...]:
     return tuple(pending.values())
 
 
-def _revision(document: Document) -> int:
+def _revision(document: KubernetesObject) -> int:
     return int(document["metadata"]["resourceVersion"])
 
 
-def _pod(servers: list[Document]) -> Document:
+def _build_test_pod(servers: list[KubernetesObject]) -> KubernetesObject:
     container = servers[0]["spec"]["containers"][0]
     program = next(iter(container.get("command") or ()), "kube-apiserver")
     nodes = sorted({str(server["spec"]["nodeName"]) for server in servers if server["spec"].get("nodeName")})
     # The terms are ORed, and each field selector accepts only one value (NodeSelectorTerm).
     terms = [{"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]} for node in nodes]
     return {
-        "metadata": {"name": _POD},
+        "metadata": {"name": _TEST_POD_NAME},
         "spec": {
             "restartPolicy": "Never",
             "terminationGracePeriodSeconds": 0,
@@ -278,7 +284,7 @@ def _pod(servers: list[Document]) -> Document:
             },
             "containers": [
                 {
-                    "name": _POD,
+                    "name": _TEST_POD_NAME,
                     "image": container["image"],
                     "command": [program, "--version"],
                     "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},

@@ -27,21 +27,21 @@ from cryptography.hazmat.primitives.ciphers.algorithms import AES
 from cryptography.hazmat.primitives.ciphers.modes import CBC
 from cryptography.hazmat.primitives.padding import PKCS7
 
-from etcd_dr.adapters.local_files import read_named
+from etcd_dr.adapters.local_files import read_user_file
 from etcd_dr.domain.objects.stored import StoredObject, read_object
-from etcd_dr.domain.snapshots.key_files import PROVIDERS, SEALED
+from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES, PROVIDERS
 from etcd_dr.errors import ConfigError, DecryptionFailed, EtcdDrError
 from etcd_dr.hints import ShellCommand, hint
 
-_VALUES = (b"k8s\0", b"{", b"\xd9\xd9\xf7")
+_PLAINTEXT_PREFIXES = (b"k8s\0", b"{", b"\xd9\xd9\xf7")
 """The first bytes of an unencrypted value in protobuf, JSON and CBOR format."""
-_SIZES = {"aescbc": (16, 24, 32), "aesgcm": (16, 24, 32), "secretbox": (32,)}
+_KEY_SIZES = {"aescbc": (16, 24, 32), "aesgcm": (16, 24, 32), "secretbox": (32,)}
 
-OnClosed = Callable[[StoredObject, EtcdDrError], object]
+OnDecryptionFailure = Callable[[StoredObject, EtcdDrError], object]
 """A callback that receives an object that cannot be decrypted, and the error."""
 
 
-class Key(NamedTuple):
+class ProviderKey(NamedTuple):
     """A key from an EncryptionConfiguration. Never log or print `secret`."""
 
     provider: str
@@ -54,44 +54,46 @@ class Key(NamedTuple):
         return f"k8s:enc:{self.provider}:v1:{self.name}:".encode(errors="replace")
 
 
-class SealedValues:
+class AtRestDecryptor:
     """A `ValueKeys` implementation that decrypts values with the keys of one EncryptionConfiguration.
 
     `subject` identifies the file in errors. `on_failure` is called for each object whose key is missing or wrong.
     """
 
-    def __init__(self, keys: Iterable[Key], *, subject: str, on_closed: OnClosed | None = None) -> None:
+    def __init__(
+        self, keys: Iterable[ProviderKey], *, subject: str, on_failure: OnDecryptionFailure | None = None
+    ) -> None:
         # Try the longest prefix first, because one key may be called `a` and another `a:b`.
         self._keys = sorted(((key.prefix, key) for key in keys), key=lambda pair: -len(pair[0]))
         self._subject = subject
-        self._on_closed = on_closed
+        self._on_failure = on_failure
 
-    def open(self, key: bytes, value: bytes) -> bytes:
+    def decrypt(self, key: bytes, value: bytes) -> bytes:
         """Decrypt the value of an etcd key. Return it unchanged if it is unencrypted or cannot be decrypted."""
-        if not value.startswith(SEALED):
+        if not value.startswith(ENCRYPTED_PREFIXES):
             return value
         for prefix, encryption_key in self._keys:
             if value.startswith(prefix):
                 try:
-                    return _OPENERS[encryption_key.provider](encryption_key.secret, value[len(prefix) :], key)
+                    return _DECRYPTORS[encryption_key.provider](encryption_key.secret, value[len(prefix) :], key)
                 except (InvalidTag, ValueError):
                     continue
-        if self._on_closed is not None and (stored_object := read_object(key, value)) is not None:
-            self._on_closed(stored_object, self._why_closed(stored_object, value))
+        if self._on_failure is not None and (stored_object := read_object(key, value)) is not None:
+            self._on_failure(stored_object, self._decryption_error(stored_object, value))
         return value
 
-    def has_name_of(self, value: bytes) -> bool:
+    def has_key_for(self, value: bytes) -> bool:
         """Return whether a configured key matches the provider and key name in the value's prefix."""
         return any(value.startswith(prefix) for prefix, _ in self._keys)
 
-    def _why_closed(self, stored_object: StoredObject, value: bytes) -> EtcdDrError:
+    def _decryption_error(self, stored_object: StoredObject, value: bytes) -> EtcdDrError:
         description = (
             f"{stored_object.identity} in namespace {stored_object.namespace}"
             if stored_object.namespace
             else str(stored_object.identity)
         )
         next_step = "Specify the EncryptionConfiguration file that kube-apiserver used when the object was written."
-        if self.has_name_of(value):
+        if self.has_key_for(value):
             message = (
                 f"cannot decrypt {description}: wrong secret for key {stored_object.encrypted} in the "
                 "EncryptionConfiguration, or the stored value is damaged"
@@ -104,21 +106,21 @@ class SealedValues:
         )
 
 
-def _aescbc(secret: bytes, ciphertext: bytes, _key: bytes) -> bytes:
+def _decrypt_aescbc(secret: bytes, ciphertext: bytes, _key: bytes) -> bytes:
     cipher = Cipher(AES(secret), CBC(ciphertext[:16])).decryptor()
     padded = cipher.update(ciphertext[16:]) + cipher.finalize()
     unpadder = PKCS7(128).unpadder()
     value = unpadder.update(padded) + unpadder.finalize()
-    if not value.startswith(_VALUES):  # about 1 in 256 wrong keys produces valid padding
+    if not value.startswith(_PLAINTEXT_PREFIXES):  # about 1 in 256 wrong keys produces valid padding
         raise ValueError("the decrypted data is not a Kubernetes object")
     return value
 
 
-def _aesgcm(secret: bytes, ciphertext: bytes, key: bytes) -> bytes:
+def _decrypt_aesgcm(secret: bytes, ciphertext: bytes, key: bytes) -> bytes:
     return AESGCM(secret).decrypt(ciphertext[:12], ciphertext[12:], key)
 
 
-def _secretbox(secret: bytes, ciphertext: bytes, _key: bytes) -> bytes:
+def _decrypt_secretbox(secret: bytes, ciphertext: bytes, _key: bytes) -> bytes:
     from nacl.exceptions import CryptoError  # noqa: PLC0415 - only this provider needs PyNaCl
     from nacl.secret import SecretBox  # noqa: PLC0415
 
@@ -128,72 +130,74 @@ def _secretbox(secret: bytes, ciphertext: bytes, _key: bytes) -> bytes:
         raise ValueError(str(error)) from error
 
 
-_OPENERS: dict[str, Callable[[bytes, bytes, bytes], bytes]] = {
-    "aescbc": _aescbc,
-    "aesgcm": _aesgcm,
-    "secretbox": _secretbox,
+_DECRYPTORS: dict[str, Callable[[bytes, bytes, bytes], bytes]] = {
+    "aescbc": _decrypt_aescbc,
+    "aesgcm": _decrypt_aesgcm,
+    "secretbox": _decrypt_secretbox,
 }
 
 
-class _AsWritten(yaml.SafeLoader):
+class _StringScalarLoader(yaml.SafeLoader):
     """A YAML loader that keeps plain scalars as strings, because a key may be called 2026-03-09, 007, null or yes."""
 
 
-_AsWritten.yaml_implicit_resolvers = {"<": [("tag:yaml.org,2002:merge", re.compile("^<<$"))]}
+_StringScalarLoader.yaml_implicit_resolvers = {"<": [("tag:yaml.org,2002:merge", re.compile("^<<$"))]}
 
 
-def read_encryption_config(path: Path, *, on_closed: OnClosed | None = None) -> SealedValues:
+def read_encryption_config(path: Path, *, on_failure: OnDecryptionFailure | None = None) -> AtRestDecryptor:
     """Read an EncryptionConfiguration file and return a decryptor for its keys.
 
     Raises FileUnreadable if the file cannot be read, and ConfigError if it is invalid or contains no keys.
     """
-    body = read_named(
+    body = read_user_file(
         path, next_step=hint("Check the path and its permissions:", ShellCommand(f"ls -l {shlex.quote(str(path))}"))
     )
     keys = parse_encryption_config(body, subject=str(path))
     if not keys:
-        raise _no_config(str(path), "the EncryptionConfiguration contains no aescbc, aesgcm or secretbox keys")
-    return SealedValues(keys, subject=str(path), on_closed=on_closed)
+        raise _invalid_config_error(
+            str(path), "the EncryptionConfiguration contains no aescbc, aesgcm or secretbox keys"
+        )
+    return AtRestDecryptor(keys, subject=str(path), on_failure=on_failure)
 
 
-def read_keys(body: bytes, subject: str) -> SealedValues:
+def read_keys(body: bytes, subject: str) -> AtRestDecryptor:
     """Return a decryptor for the content of an EncryptionConfiguration. Implements `ReadKeys`."""
-    return SealedValues(parse_encryption_config(body, subject=subject), subject=subject)
+    return AtRestDecryptor(parse_encryption_config(body, subject=subject), subject=subject)
 
 
-def parse_encryption_config(body: bytes, *, subject: str) -> tuple[Key, ...]:
+def parse_encryption_config(body: bytes, *, subject: str) -> tuple[ProviderKey, ...]:
     """Return the keys in an EncryptionConfiguration. The result is empty if it uses only KMS or no encryption.
 
     Raises ConfigError if the document or one of its keys is invalid.
     """
-    document = _document(body, subject)
+    document = _parse_document(body, subject)
     if not isinstance(document, dict) or not isinstance(document.get("resources"), list):
-        raise _no_config(subject, "invalid EncryptionConfiguration: the resources list is missing")
+        raise _invalid_config_error(subject, "invalid EncryptionConfiguration: the resources list is missing")
     return tuple(
-        Key(provider, str(key.get("name") or ""), _secret(subject, provider, key))
-        for provider, key in _said_keys(document["resources"])
+        ProviderKey(provider, str(key.get("name") or ""), _decode_secret(subject, provider, key))
+        for provider, key in _key_entries(document["resources"])
     )
 
 
-def _document(body: bytes, subject: str) -> Any:
+def _parse_document(body: bytes, subject: str) -> Any:
     try:
         return json.loads(body)
     except (ValueError, RecursionError):
         pass
     try:
         try:
-            return next(yaml.load_all(body, _AsWritten), None)
+            return next(yaml.load_all(body, _StringScalarLoader), None)
         except yaml.YAMLError:
             if b"\t" not in body:
                 raise
             # Unlike PyYAML, Go's parser accepts a tab after a colon.
-            return next(yaml.load_all(body.replace(b"\t", b" "), _AsWritten), None)
+            return next(yaml.load_all(body.replace(b"\t", b" "), _StringScalarLoader), None)
     except (ValueError, TypeError, AttributeError, LookupError, RecursionError, yaml.YAMLError) as error:
         # PyYAML raises built-in exceptions for some invalid input, such as `!!timestamp now`.
-        raise _no_config(subject, "invalid EncryptionConfiguration: the file is not valid YAML") from error
+        raise _invalid_config_error(subject, "invalid EncryptionConfiguration: the file is not valid YAML") from error
 
 
-def _said_keys(resources: list[Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
+def _key_entries(resources: list[Any]) -> Iterator[tuple[str, Mapping[str, Any]]]:
     for resource in resources:
         for entry in _mappings_in(resource, "providers"):
             for provider in PROVIDERS:
@@ -205,21 +209,21 @@ def _mappings_in(document: Any, name: str) -> list[Mapping[str, Any]]:
     return [item for item in items if isinstance(item, dict)] if isinstance(items, list) else []
 
 
-def _secret(subject: str, provider: str, key: Mapping[str, Any]) -> bytes:
+def _decode_secret(subject: str, provider: str, key: Mapping[str, Any]) -> bytes:
     try:
         secret = b64decode("".join(str(key.get("secret") or "").split()), validate=True)
     except ValueError as error:
-        raise _no_config(
+        raise _invalid_config_error(
             subject, f"invalid EncryptionConfiguration: the secret of key {key.get('name')} is not valid base64"
         ) from error
-    if len(secret) not in _SIZES[provider]:
-        raise _no_config(
+    if len(secret) not in _KEY_SIZES[provider]:
+        raise _invalid_config_error(
             subject, f"invalid EncryptionConfiguration: {provider} does not accept a {len(secret)}-byte secret"
         )
     return secret
 
 
-def _no_config(subject: str, message: str) -> ConfigError:
+def _invalid_config_error(subject: str, message: str) -> ConfigError:
     return ConfigError(
         message,
         subject=subject,

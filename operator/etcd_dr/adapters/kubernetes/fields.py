@@ -6,7 +6,7 @@ from datetime import UTC, datetime
 from typing import Any
 
 
-def _without_empty(document: dict[str, Any]) -> dict[str, Any]:
+def without_empty(document: dict[str, Any]) -> dict[str, Any]:
     """Return a copy without None values and empty strings, which API servers up to 1.20 treat as null."""
     return {key: value for key, value in document.items() if value is not None and value != ""}
 

@@ -6,14 +6,14 @@ from collections.abc import Iterable
 from datetime import UTC, datetime
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
-from etcd_dr.adapters.kubernetes.fields import _without_empty, parse_time
+from etcd_dr.adapters.kubernetes.fields import parse_time, without_empty
 from etcd_dr.domain.operator.leadership import LeaseRecord, lease_name
-from etcd_dr.ports.kubernetes import Document
+from etcd_dr.ports.kubernetes import KubernetesObject
 
 _GROUP_LABEL = "etcd-dr.io/leases"
 _WANTED_BY = "etcd-dr.io/wanted-by"
 _LEADER_STATUS = "etcd-dr.io/leader-status"
-_TIME = "%Y-%m-%dT%H:%M:%S.%fZ"
+_MICRO_TIME_FORMAT = "%Y-%m-%dT%H:%M:%S.%fZ"
 
 
 class KubernetesLeases:
@@ -33,18 +33,18 @@ class KubernetesLeases:
     def list(self) -> tuple[LeaseRecord, ...]:
         # Omit resourceVersion, so that the API server reads from etcd instead of its cache.
         listing = self._api.get(self._path, seconds=self._seconds, labelSelector=f"{_GROUP_LABEL}={self._group}")
-        records = map(self._record, listing.get("items") or ())
+        records = map(self._parse_lease, listing.get("items") or ())
         return tuple(record for record in records if record.cluster)
 
     def put(self, record: LeaseRecord) -> LeaseRecord:
         name = lease_name(self._group, record.cluster)
-        metadata: Document = {
+        metadata: KubernetesObject = {
             "name": name,
             "labels": {_GROUP_LABEL: self._group, "app.kubernetes.io/managed-by": "etcd-dr"},
         }
         if record.version:
             metadata["resourceVersion"] = record.version
-        if annotations := _without_empty({_WANTED_BY: record.wanted_by, _LEADER_STATUS: record.status}):
+        if annotations := without_empty({_WANTED_BY: record.wanted_by, _LEADER_STATUS: record.status}):
             metadata["annotations"] = annotations
         body = {
             "apiVersion": "coordination.k8s.io/v1",
@@ -59,14 +59,14 @@ class KubernetesLeases:
             },
         }
         if not record.version:
-            return self._record(self._api.create(self._path, body, seconds=self._seconds))
-        return self._record(self._api.replace(f"{self._path}/{name}", body, seconds=self._seconds))
+            return self._parse_lease(self._api.create(self._path, body, seconds=self._seconds))
+        return self._parse_lease(self._api.replace(f"{self._path}/{name}", body, seconds=self._seconds))
 
-    def _record(self, document: Document) -> LeaseRecord:
+    def _parse_lease(self, document: KubernetesObject) -> LeaseRecord:
         """Parse a Lease. Missing fields are treated as empty, because another program may have written it."""
-        metadata: Document = document.get("metadata") or {}
-        spec: Document = document.get("spec") or {}
-        annotations: Document = metadata.get("annotations") or {}
+        metadata: KubernetesObject = document.get("metadata") or {}
+        spec: KubernetesObject = document.get("spec") or {}
+        annotations: KubernetesObject = metadata.get("annotations") or {}
         return LeaseRecord(
             cluster=self._clusters.get(str(metadata.get("name")), ""),
             holder=str(spec.get("holderIdentity") or ""),
@@ -82,4 +82,4 @@ class KubernetesLeases:
 
 def _micro_time(timestamp: datetime | None) -> str | None:
     """Format a timestamp as a meta/v1 MicroTime, which Leases use."""
-    return None if timestamp is None else timestamp.astimezone(UTC).strftime(_TIME)
+    return None if timestamp is None else timestamp.astimezone(UTC).strftime(_MICRO_TIME_FORMAT)

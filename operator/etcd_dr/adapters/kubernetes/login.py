@@ -25,22 +25,22 @@ from kubernetes.config import ConfigException, load_incluster_config, load_kube_
 from kubernetes.config.kube_config import KubeConfigLoader, KubeConfigMerger
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
-from etcd_dr.adapters.kubernetes.transport import Login, is_loopback_server
+from etcd_dr.adapters.kubernetes.transport import KubernetesLogin, is_loopback_server
 from etcd_dr.errors import (
     ApiDenied,
     ConfigError,
 )
 from etcd_dr.hints import ShellCommand, hint
 
-_NAME_ANOTHER = hint(
+_KUBECONFIG_HINT = hint(
     "Specify a kubeconfig that works with kubectl. Use --kubeconfig on the command line, or kubernetes.kubeconfig "
     "for the operator.",
     "In a pod, mount the service account token (automountServiceAccountToken: true).",
     "To run without the Kubernetes API, remove the `kubernetes` section from the configuration.",
 )
 
-_NAMESPACE_OF_POD = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
-_PLUGIN_TEXT_LIMIT = 500
+_POD_NAMESPACE_FILE = Path("/var/run/secrets/kubernetes.io/serviceaccount/namespace")
+_MAX_PLUGIN_ERROR_LENGTH = 500
 
 
 def open_api(
@@ -57,35 +57,35 @@ def open_api(
     """
     if kubeconfig is None:
         login = _load_service_account()
-        pod_namespace = _NAMESPACE_OF_POD.read_text().strip() if _NAMESPACE_OF_POD.exists() else "default"
+        pod_namespace = _POD_NAMESPACE_FILE.read_text().strip() if _POD_NAMESPACE_FILE.exists() else "default"
         log_in = partial(_reload, _load_service_account, login.configuration.host)
         return KubernetesApi(login, namespace=namespace or pod_namespace, log_in=log_in)
-    with _understood(str(kubeconfig), _NAME_ANOTHER):
-        selected = _Said.read(str(kubeconfig), context)
+    with _translate_config_errors(str(kubeconfig), _KUBECONFIG_HINT):
+        selected = _KubeconfigContext.read(str(kubeconfig), context)
     load = partial(_load_kubeconfig, str(kubeconfig), selected)
     login = load()
     impersonation = impersonates or selected.impersonation
     return KubernetesApi(
         login,
         namespace=namespace or selected.namespace,
-        acts_as=tuple(impersonation.headers()),
+        impersonation_headers=tuple(impersonation.headers()),
         cluster=selected.cluster,
         log_in=partial(_reload, load, login.configuration.host),
     )
 
 
-def _load_service_account() -> Login:
+def _load_service_account() -> KubernetesLogin:
     configuration = Configuration()
-    with _understood("the pod's service account", _NAME_ANOTHER):
+    with _translate_config_errors("the pod's service account", _KUBECONFIG_HINT):
         load_incluster_config(client_configuration=configuration)  # type: ignore[no-untyped-call]  # has no types
-    return Login(configuration)
+    return KubernetesLogin(configuration)
 
 
-def _load_kubeconfig(files: str, selected: _Said) -> Login:
+def _load_kubeconfig(files: str, selected: _KubeconfigContext) -> KubernetesLogin:
     """Load the kubeconfig files and run any credential plugin. Raises ConfigError or ApiDenied on failure."""
     configuration = Configuration()
-    logged_errors = _Complaints()
-    with _understood(files, _NAME_ANOTHER), logged_errors:
+    logged_errors = _ErrorLogCollector()
+    with _translate_config_errors(files, _KUBECONFIG_HINT), logged_errors:
         merged = KubeConfigMerger(files).config  # type: ignore[no-untyped-call]  # has no types
         if merged is None:
             raise ConfigException("no configuration found")
@@ -97,13 +97,13 @@ def _load_kubeconfig(files: str, selected: _Said) -> Login:
             configuration.proxy = None
     _check_login(configuration, selected, logged_errors, subject=files)
     if not selected.plugin:
-        return Login(configuration)
+        return KubernetesLogin(configuration)
     # The library renews only tokens, and it runs the plug-in for every request in the last five minutes of a token.
     configuration.refresh_api_key_hook = None
-    return Login(configuration, expires_at=getattr(loader, "expiry", None))
+    return KubernetesLogin(configuration, expires_at=getattr(loader, "expiry", None))
 
 
-def _reload(load: Callable[[], Login], server: str) -> Login | None:
+def _reload(load: Callable[[], KubernetesLogin], server: str) -> KubernetesLogin | None:
     """Return new credentials, or None if their source is now unreadable or points to a different server."""
     try:
         login = load()
@@ -132,7 +132,7 @@ class Impersonation:
 
 
 @dataclass(frozen=True, slots=True)
-class _Said:
+class _KubeconfigContext:
     """The settings of the selected kubeconfig context that the kubernetes library does not provide."""
 
     context: str | None
@@ -142,13 +142,13 @@ class _Said:
     plugin: str
 
     @classmethod
-    def read(cls, files: str, context: str | None) -> _Said:
+    def read(cls, files: str, context: str | None) -> _KubeconfigContext:
         # As in kubectl, the first file that defines an entry wins. The library would use the last current-context.
         paths = [Path(file).expanduser() for file in files.split(os.pathsep) if file]
         configs = [yaml.safe_load(path.read_bytes()) or {} for path in paths if path.exists()]
         context = context or next((name for config in configs if (name := config.get("current-context"))), None)
-        context_entry = _named(configs, "contexts", context).get("context") or {}
-        user = _named(configs, "users", context_entry.get("user")).get("user") or {}
+        context_entry = _find_entry(configs, "contexts", context).get("context") or {}
+        user = _find_entry(configs, "users", context_entry.get("user")).get("user") or {}
         impersonation = Impersonation(
             str(user.get("as") or ""),
             tuple(user.get("as-groups") or ()),
@@ -165,19 +165,19 @@ class _Said:
         )
 
 
-def _named(configs: Sequence[Mapping[str, Any]], section: str, name: object) -> Mapping[str, Any]:
+def _find_entry(configs: Sequence[Mapping[str, Any]], section: str, name: object) -> Mapping[str, Any]:
     return next((entry for config in configs for entry in config.get(section) or () if entry.get("name") == name), {})
 
 
-class _Complaints(logging.Handler):
+class _ErrorLogCollector(logging.Handler):
     """Collects the errors that the kubernetes library logs instead of raising, such as credential plugin failures."""
 
     def __init__(self) -> None:
         super().__init__(logging.ERROR)
-        self.told: list[str] = []
+        self.messages: list[str] = []
 
     def emit(self, record: logging.LogRecord) -> None:
-        self.told.append(record.getMessage())
+        self.messages.append(record.getMessage())
 
     def __enter__(self) -> Self:
         logging.getLogger().addHandler(self)
@@ -187,14 +187,16 @@ class _Complaints(logging.Handler):
         logging.getLogger().removeHandler(self)
 
 
-def _check_login(configuration: Configuration, selected: _Said, logged_errors: _Complaints, *, subject: str) -> None:
+def _check_login(
+    configuration: Configuration, selected: _KubeconfigContext, logged_errors: _ErrorLogCollector, *, subject: str
+) -> None:
     # Depending on the library version, the key is `authorization` or `BearerToken`.
     if selected.plugin and not any(configuration.api_key.values()) and not configuration.cert_file:
         # On a terminal, the plugin prints its own error, and the library then logs an unhelpful NoneType error.
-        messages = [message for message in logged_errors.told if "NoneType" not in message]
+        messages = [message for message in logged_errors.messages if "NoneType" not in message]
         detail = f": {'; '.join(messages)}" if messages else ""
         raise ApiDenied(
-            f"the credential plugin {selected.plugin} returned no credentials{detail}"[:_PLUGIN_TEXT_LIMIT],
+            f"the credential plugin {selected.plugin} returned no credentials{detail}"[:_MAX_PLUGIN_ERROR_LENGTH],
             subject=subject,
             next_step=hint("Log in to the cluster, then check your credentials:", ShellCommand("kubectl auth whoami")),
         )
@@ -206,7 +208,7 @@ def open_server(url: str, kubeconfig: bytes) -> KubernetesApi:
     The server is not contacted. Raises ConfigError if the kubeconfig is invalid.
     """
     configuration = Configuration()
-    with _understood(
+    with _translate_config_errors(
         f"the kubeconfig for {url}",
         "Compare /etc/kubernetes/admin.conf with the same file on another control-plane node.",
     ):
@@ -214,11 +216,11 @@ def open_server(url: str, kubeconfig: bytes) -> KubernetesApi:
             yaml.safe_load(kubeconfig), client_configuration=configuration, persist_config=False
         )
     configuration.host = url
-    return KubernetesApi(Login(configuration), namespace="kube-system")
+    return KubernetesApi(KubernetesLogin(configuration), namespace="kube-system")
 
 
 @contextmanager
-def _understood(subject: str, next_step: str) -> Iterator[None]:
+def _translate_config_errors(subject: str, next_step: str) -> Iterator[None]:
     try:
         yield
     except (ConfigException, OSError, ValueError, TypeError, AttributeError, LookupError, yaml.YAMLError) as error:

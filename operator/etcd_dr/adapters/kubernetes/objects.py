@@ -13,18 +13,18 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from etcd_dr.adapters.kubernetes.api import CallLimits, KubernetesApi, sleep
-from etcd_dr.domain.objects.resources import Resource, Resources
+from etcd_dr.domain.objects.resources import ApiResource, ApiResources
 from etcd_dr.errors import KubernetesError, ResourceMissing
 from etcd_dr.ports.context import Pause
-from etcd_dr.ports.kubernetes import Document
+from etcd_dr.ports.kubernetes import KubernetesObject
 
 _PROTOBUF = "application/vnd.kubernetes.protobuf"
-_AGGREGATED = (
+_ACCEPT_AGGREGATED_DISCOVERY = (
     "application/json;g=apidiscovery.k8s.io;v=v2;as=APIGroupDiscoveryList,"
     "application/json;g=apidiscovery.k8s.io;v=v2beta1;as=APIGroupDiscoveryList,"
     "application/json"
 )
-_METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json"
+_ACCEPT_METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io,application/json"
 READ_SECONDS = 30.0
 """The read timeout, which allows for slow conversion webhooks of custom resources."""
 WRITE_SECONDS = 70.0
@@ -32,7 +32,7 @@ WRITE_SECONDS = 70.0
 
 Each admission webhook can take 30 s, and mutating webhooks run sequentially.
 """
-_WAITS_SECONDS = 120.0
+_RETRY_BUDGET_SECONDS = 120.0
 
 
 class KubernetesObjects:
@@ -50,65 +50,78 @@ class KubernetesObjects:
         write_seconds: float = WRITE_SECONDS,
     ) -> None:
         self._api = api
-        self._reading = CallLimits(read_seconds, read_seconds + _WAITS_SECONDS, pause)
-        self._writing = CallLimits(write_seconds, write_seconds + _WAITS_SECONDS, pause)
-        self._discovery = threading.Lock()
-        self._resources: Resources | None = None
+        self._read_limits = CallLimits(read_seconds, read_seconds + _RETRY_BUDGET_SECONDS, pause)
+        self._write_limits = CallLimits(write_seconds, write_seconds + _RETRY_BUDGET_SECONDS, pause)
+        self._discovery_lock = threading.Lock()
+        self._resources: ApiResources | None = None
 
     @property
     def cluster(self) -> str:
         return self._api.cluster
 
-    def resources(self, *, afresh: bool = False) -> Resources:
+    def resources(self, *, refresh: bool = False) -> ApiResources:
         resources = self._resources
-        if resources is None or afresh:
-            with self._discovery:
+        if resources is None or refresh:
+            with self._discovery_lock:
                 # Check again under the lock, so that concurrent threads run discovery only once.
-                if self._resources is None or afresh:
-                    self._resources = Resources(tuple(self._discovered()))
+                if self._resources is None or refresh:
+                    self._resources = ApiResources(tuple(self._discover()))
                 resources = self._resources
         return resources
 
-    def get(self, resource: Resource, namespace: str, name: str) -> Document | None:
+    def get(self, resource: ApiResource, namespace: str, name: str) -> KubernetesObject | None:
         try:
-            return self._api.get(resource.path(namespace, name), seconds=self._reading)
+            return self._api.get(resource.path(namespace, name), seconds=self._read_limits)
         except ResourceMissing:
             return None
 
     def create(
-        self, resource: Resource, namespace: str, body: bytes, *, dry_run: bool = False, manager: str = ""
-    ) -> Document:
-        return self._api.create(resource.path(namespace), body, **self._written(body, dry_run=dry_run, manager=manager))
+        self, resource: ApiResource, namespace: str, body: bytes, *, dry_run: bool = False, manager: str = ""
+    ) -> KubernetesObject:
+        return self._api.create(
+            resource.path(namespace), body, **self._write_options(body, dry_run=dry_run, manager=manager)
+        )
 
     def replace(
-        self, resource: Resource, namespace: str, name: str, body: bytes, *, dry_run: bool = False, status: bool = False
-    ) -> Document:
+        self,
+        resource: ApiResource,
+        namespace: str,
+        name: str,
+        body: bytes,
+        *,
+        dry_run: bool = False,
+        status: bool = False,
+    ) -> KubernetesObject:
         path = resource.path(namespace, name) + ("/status" if status else "")
-        return self._api.replace(path, body, **self._written(body, dry_run=dry_run))
+        return self._api.replace(path, body, **self._write_options(body, dry_run=dry_run))
 
-    def _written(self, body: bytes, *, dry_run: bool, manager: str = "") -> dict[str, Any]:
+    def _write_options(self, body: bytes, *, dry_run: bool, manager: str = "") -> dict[str, Any]:
         """Return the request options for writing a serialized object."""
         content_type = _PROTOBUF if body.startswith(b"k8s\0") else "application/json"
         return {
             "content_type": content_type,
-            "query": _query(dry_run=dry_run, manager=manager),
-            "seconds": self._writing,
+            "query": _write_query(dry_run=dry_run, manager=manager),
+            "seconds": self._write_limits,
         }
 
-    def merge(self, resource: Resource, namespace: str, name: str, change: Mapping[str, Any]) -> Document:
-        return self._api.merge(resource.path(namespace, name), change, seconds=self._writing, **_query(dry_run=False))
+    def merge(self, resource: ApiResource, namespace: str, name: str, change: Mapping[str, Any]) -> KubernetesObject:
+        return self._api.merge(
+            resource.path(namespace, name), change, seconds=self._write_limits, **_write_query(dry_run=False)
+        )
 
-    def delete(self, resource: Resource, namespace: str, name: str, *, uid: str) -> None:
+    def delete(self, resource: ApiResource, namespace: str, name: str, *, uid: str) -> None:
         try:
-            self._api.delete(resource.path(namespace, name), uid=uid, seconds=self._writing)
+            self._api.delete(resource.path(namespace, name), uid=uid, seconds=self._write_limits)
         except ResourceMissing as error:
             if "attempts" not in error.context:  # after a retry, assume that the first attempt deleted it
                 raise
 
-    def list(self, resource: Resource, namespace: str = "", *, only_metadata: bool = False) -> Iterator[Document]:
-        accept = _METADATA if only_metadata else "application/json"
+    def list(
+        self, resource: ApiResource, namespace: str = "", *, only_metadata: bool = False
+    ) -> Iterator[KubernetesObject]:
+        accept = _ACCEPT_METADATA if only_metadata else "application/json"
         yielded_uids = set[str]()
-        for page in self._api.pages(resource.path(namespace), accept=accept, seconds=self._reading):
+        for page in self._api.pages(resource.path(namespace), accept=accept, seconds=self._read_limits):
             for item in page.get("items") or ():
                 uid = str(item["metadata"].get("uid") or item["metadata"]["name"])
                 if uid not in yielded_uids:  # a restarted listing repeats earlier items
@@ -118,27 +131,27 @@ class KubernetesObjects:
     def close(self) -> None:
         self._api.close()
 
-    def _discovered(self) -> Iterator[Resource]:
+    def _discover(self) -> Iterator[ApiResource]:
         for root in ("/api", "/apis"):
-            discovery = self._api.get(root, accept=_AGGREGATED, seconds=self._reading)
+            discovery = self._api.get(root, accept=_ACCEPT_AGGREGATED_DISCOVERY, seconds=self._read_limits)
             if discovery.get("kind") == "APIGroupDiscoveryList":
-                yield from _aggregated(discovery)
+                yield from _parse_aggregated_discovery(discovery)
             elif root == "/api":
-                yield from self._one_version("", "v1")
+                yield from self._discover_version("", "v1")
             else:
-                yield from self._group_by_group(discovery)
+                yield from self._discover_groups(discovery)
 
-    def _group_by_group(self, groups: Document) -> Iterator[Resource]:
+    def _discover_groups(self, groups: KubernetesObject) -> Iterator[ApiResource]:
         for group in groups.get("groups") or ():
             preferred = (group.get("preferredVersion") or {}).get("version")
             versions = [entry["version"] for entry in group.get("versions") or ()]
             for version in sorted(versions, key=lambda name: name != preferred):
-                yield from self._one_version(group["name"], version)
+                yield from self._discover_version(group["name"], version)
 
-    def _one_version(self, group: str, version: str) -> Iterator[Resource]:
+    def _discover_version(self, group: str, version: str) -> Iterator[ApiResource]:
         path = f"/apis/{group}/{version}" if group else f"/api/{version}"
         try:
-            entries = self._api.get(path, seconds=self._reading).get("resources") or ()
+            entries = self._api.get(path, seconds=self._read_limits).get("resources") or ()
         except KubernetesError as error:
             if error.context.get("status") != 503:
                 raise
@@ -148,15 +161,15 @@ class KubernetesObjects:
             if "/" not in entry["name"]:
                 verbs = frozenset(entry.get("verbs") or ())
                 has_status = entry["name"] in with_status
-                yield Resource(group, version, entry["kind"], entry["name"], entry["namespaced"], verbs, has_status)
+                yield ApiResource(group, version, entry["kind"], entry["name"], entry["namespaced"], verbs, has_status)
 
 
-def _aggregated(discovery: Document) -> Iterator[Resource]:
+def _parse_aggregated_discovery(discovery: KubernetesObject) -> Iterator[ApiResource]:
     for group in discovery.get("items") or ():
         for version in group.get("versions") or ():
             for entry in version.get("resources") or ():
                 subresources = [subresource["subresource"] for subresource in entry.get("subresources") or ()]
-                yield Resource(
+                yield ApiResource(
                     group["metadata"].get("name") or "",
                     version["version"],
                     (entry.get("responseKind") or {}).get("kind") or "",
@@ -167,7 +180,7 @@ def _aggregated(discovery: Document) -> Iterator[Resource]:
                 )
 
 
-def _query(*, dry_run: bool, manager: str = "") -> dict[str, str]:
+def _write_query(*, dry_run: bool, manager: str = "") -> dict[str, str]:
     query = {"fieldManager": manager or "etcd-dr"}
     if dry_run:
         query["dryRun"] = "All"

@@ -18,18 +18,18 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime, timedelta
 from typing import Any, Protocol
 
-from etcd_dr.domain.nodes.bitnami import DISASTER_RECOVERY, PRESTOP, ScriptSetting, roll_pods
-from etcd_dr.domain.nodes.owners import Owner, OwnerState, refuse_unpaused
+from etcd_dr.domain.nodes.bitnami import DISASTER_RECOVERY, PRESTOP, ScriptSetting, rolling_update_command
+from etcd_dr.domain.nodes.owners import OwnerState, OwningController, raise_if_not_paused
 from etcd_dr.domain.nodes.statefulset import Document, StatefulSet, StatefulSetReport
 from etcd_dr.errors import ApiDenied, KubernetesError, ResourceMissing
 
-SAID_PAUSED = "etcd-dr.io/paused-"
+PAUSED_ANNOTATION_PREFIX = "etcd-dr.io/paused-"
 """The prefix of the StatefulSet annotation that confirms that an owner is paused. The owner's name follows it."""
-_STATEMENT_LASTS = timedelta(hours=24)
-_LEAST_PAUSE = timedelta(hours=1)
+_CONFIRMATION_LIFETIME = timedelta(hours=24)
+_MIN_PAUSE = timedelta(hours=1)
 """The minimum remaining duration of a pause. A shorter pause could expire during the recovery."""
-_METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io"
-_PUTS_BACK = (
+_ACCEPT_METADATA = "application/json;as=PartialObjectMetadataList;v=v1;g=meta.k8s.io"
+_REVERTS_TEMPLATE = (
     "reverts changes to the StatefulSet's pod template, which could start the pods before their data is restored"
 )
 _HYPERSHIFT = "hypershift.openshift.io"
@@ -37,57 +37,57 @@ _DRUID = "druid.gardener.cloud"
 _ETCD_OPERATOR = "operator.etcd.io"
 
 
-class Reader(Protocol):
+class KubernetesReader(Protocol):
     """The subset of `KubernetesApi` that owner detection needs."""
 
     def get(self, path: str, *, accept: str = ..., **query: Any) -> Document: ...
 
 
 @dataclass(frozen=True, slots=True)
-class _Read:
+class _ResourceResult:
     """The result of reading an object or list. On failure, `document` is empty and `error` gives the reason."""
 
     document: Document
-    why_not: str = ""
+    error: str = ""
     is_missing: bool = False
 
-    def at(self, *keys: str) -> Any:
+    def get(self, *keys: str) -> Any:
         """Return the value at a path of nested keys, or None if it does not exist."""
         value: Any = self.document
         for key in keys:
             value = value.get(key) if isinstance(value, Mapping) else None
         return value
 
-    def state(self, *, is_paused: object) -> dict[str, Any]:
+    def state_fields(self, *, is_paused: object) -> dict[str, Any]:
         """Return the keyword arguments that set the state of an `Owner`."""
-        if self.why_not:
-            return {"state": OwnerState.UNKNOWN, "why_unknown": self.why_not}
+        if self.error:
+            return {"state": OwnerState.UNKNOWN, "unknown_reason": self.error}
         return {"state": OwnerState.PAUSED if is_paused else OwnerState.ACTIVE}
 
 
 @dataclass(frozen=True, slots=True)
-class _Look:
+class _OwnerScan:
     """The inputs and queries that all owner detectors share."""
 
-    api: Reader
+    api: KubernetesReader
     report: StatefulSetReport
     statefulset: StatefulSet
     now: datetime
 
-    def marked(self, key: str) -> str:
+    def annotation_or_label(self, key: str) -> str:
         """Return the value of a StatefulSet annotation or label, or an empty string if neither exists."""
         metadata = self.statefulset.document["metadata"]
         return str({**metadata.get("labels", {}), **metadata.get("annotations", {})}.get(key, ""))
 
-    def references(self) -> Iterator[tuple[str, Document]]:
+    def owner_references(self) -> Iterator[tuple[str, Document]]:
         """Yield an (API group, reference) pair for each of the StatefulSet's owner references."""
         for reference in self.statefulset.document["metadata"].get("ownerReferences") or ():
             yield reference["apiVersion"].rpartition("/")[0], reference
 
-    def owned_by(self, group: str) -> Iterator[str]:
-        return (reference["name"] for reference_group, reference in self.references() if reference_group == group)
+    def owner_names(self, group: str) -> Iterator[str]:
+        return (reference["name"] for reference_group, reference in self.owner_references() if reference_group == group)
 
-    def read(self, resource: str, namespace: str, name: str = "", **query: str) -> _Read:
+    def read(self, resource: str, namespace: str, name: str = "", **query: str) -> _ResourceResult:
         """Read an object, or a list if `name` is empty.
 
         `resource` uses kubectl's notation, such as `jobs.batch`. An empty `namespace` selects all namespaces.
@@ -101,18 +101,18 @@ class _Look:
                 path = f"/apis/{version}"
             if namespace:
                 path += f"/namespaces/{namespace}"
-            return _Read(self.api.get("/".join(filter(None, (path, plural, name))), **query))
+            return _ResourceResult(self.api.get("/".join(filter(None, (path, plural, name))), **query))
         except ResourceMissing:
-            return _Read({}, f"{description} not found in this cluster", is_missing=True)
+            return _ResourceResult({}, f"{description} not found in this cluster", is_missing=True)
         except ApiDenied:
-            return _Read({}, f"no permission to {'get' if name else 'list'} {description}")
+            return _ResourceResult({}, f"no permission to {'get' if name else 'list'} {description}")
         except KubernetesError as error:
-            return _Read({}, f"{description}: {error.message}")
+            return _ResourceResult({}, f"{description}: {error.message}")
 
-    def lasts(self, until: object) -> bool:
+    def outlasts_recovery(self, until: object) -> bool:
         """Return whether a pause lasts long enough for a recovery. `until` is an RFC 3339 time or `true`."""
         try:
-            return datetime.fromisoformat(str(until)) >= self.now + _LEAST_PAUSE
+            return datetime.fromisoformat(str(until)) >= self.now + _MIN_PAUSE
         except (ValueError, TypeError):
             return str(until).lower() == "true"
 
@@ -121,12 +121,12 @@ def _kubectl(namespace: str, *arguments: str) -> str:
     return shlex.join(["kubectl", "-n", namespace, *arguments])
 
 
-def _patch(namespace: str, resource: str, name: str, *flags: str, **spec: object) -> str:
+def _patch_command(namespace: str, resource: str, name: str, *flags: str, **spec: object) -> str:
     patch = json.dumps({"spec": spec}, separators=(",", ":"))
     return _kubectl(namespace, "patch", resource, name, *flags, "--type=merge", "-p", patch)
 
 
-def _annotated(namespace: str, resource: str, name: str, values: Mapping[str, str]) -> tuple[str, str]:
+def _annotation_commands(namespace: str, resource: str, name: str, values: Mapping[str, str]) -> tuple[str, str]:
     """Return the kubectl commands that set and remove the given annotations."""
     arguments = ("annotate", resource, name)
     return (
@@ -135,43 +135,45 @@ def _annotated(namespace: str, resource: str, name: str, values: Mapping[str, st
     )
 
 
-def _argo_application(scan: _Look) -> str:
+def _argo_application(scan: _OwnerScan) -> str:
     """Return the Argo CD Application that tracks the StatefulSet, as `NAME` or `NAMESPACE_NAME`, or an empty string.
 
     An operator may copy the tracking annotation from its own resource, so the annotation must refer to this
     StatefulSet. Argo CD before 3.0 uses a label that most Helm charts also set, so the label is used only if Argo CD is
     a field manager. See "Resource Tracking" in the Argo CD documentation.
     """
-    application, _, tracked = scan.marked("argocd.argoproj.io/tracking-id").partition(":")
+    application, _, tracked = scan.annotation_or_label("argocd.argoproj.io/tracking-id").partition(":")
     if tracked:
         return application if tracked == f"apps/StatefulSet:{scan.report}" else ""
     managers = (entry.get("manager", "") for entry in scan.statefulset.document["metadata"].get("managedFields") or ())
     if any(manager.startswith("argocd") for manager in managers):
-        return scan.marked("argocd.argoproj.io/instance") or scan.marked("app.kubernetes.io/instance")
+        return scan.annotation_or_label("argocd.argoproj.io/instance") or scan.annotation_or_label(
+            "app.kubernetes.io/instance"
+        )
     return ""
 
 
-def _argo_cd(scan: _Look) -> Iterator[Owner]:
+def _detect_argo_cd(scan: _OwnerScan) -> Iterator[OwningController]:
     namespace, _, name = _argo_application(scan).rpartition("_")
     if not name:
         return
     resource = "applications.argoproj.io"
     skip_annotation = "argocd.argoproj.io/skip-reconcile"
     result = scan.read(resource, namespace or "argocd", name)
-    if result.why_not and not namespace:  # Argo CD may be installed in a namespace with a different name
-        matches = scan.read(resource, "", fieldSelector=f"metadata.name={name}").at("items") or []
-        result = _Read(matches[0]) if len(matches) == 1 else result
-    namespace = result.at("metadata", "namespace") or namespace or "argocd"
-    automated = result.at("spec", "syncPolicy", "automated")
-    is_skipped = result.at("metadata", "annotations", skip_annotation) == "true"
-    is_idle = not (result.why_not or is_skipped or result.at("operation"))
+    if result.error and not namespace:  # Argo CD may be installed in a namespace with a different name
+        matches = scan.read(resource, "", fieldSelector=f"metadata.name={name}").get("items") or []
+        result = _ResourceResult(matches[0]) if len(matches) == 1 else result
+    namespace = result.get("metadata", "namespace") or namespace or "argocd"
+    automated = result.get("spec", "syncPolicy", "automated")
+    is_skipped = result.get("metadata", "annotations", skip_annotation) == "true"
+    is_idle = not (result.error or is_skipped or result.get("operation"))
     if is_idle and (automated is None or automated.get("enabled") is False):
         return  # automated sync is disabled, and no sync is in progress
 
-    annotate, remove_annotation = _annotated(namespace, resource, name, {skip_annotation: "true"})
+    annotate, remove_annotation = _annotation_commands(namespace, resource, name, {skip_annotation: "true"})
     pause: tuple[str, ...] = (annotate,)
     resume: tuple[str, ...] = (remove_annotation,)
-    if any(reference["kind"] == "ApplicationSet" for reference in result.at("metadata", "ownerReferences") or ()):
+    if any(reference["kind"] == "ApplicationSet" for reference in result.get("metadata", "ownerReferences") or ()):
         # Stop the ApplicationSet controller too, because it would remove the annotation.
         scale = _kubectl(
             namespace, "scale", "deployment", "-l", "app.kubernetes.io/name=argocd-applicationset-controller"
@@ -179,10 +181,17 @@ def _argo_cd(scan: _Look) -> Iterator[Owner]:
         pause = (f"{scale} --replicas=0", annotate)
         resume = (remove_annotation, f"{scale} --replicas=1")
     title = f"Argo CD Application {namespace}/{name}"
-    yield Owner("argo-cd", title, _PUTS_BACK, pause=pause, wake=resume, **result.state(is_paused=is_skipped))
+    yield OwningController(
+        "argo-cd",
+        title,
+        _REVERTS_TEMPLATE,
+        pause_commands=pause,
+        resume_commands=resume,
+        **result.state_fields(is_paused=is_skipped),
+    )
 
 
-def _flux_kustomization(scan: _Look) -> Iterator[Owner]:
+def _detect_flux_kustomization(scan: _OwnerScan) -> Iterator[OwningController]:
     """Yield the Flux Kustomization that manages the StatefulSet, if any.
 
     It is paused with an annotation on the StatefulSet, which can be checked without additional permissions. See
@@ -190,98 +199,107 @@ def _flux_kustomization(scan: _Look) -> Iterator[Owner]:
     """
     group = "kustomize.toolkit.fluxcd.io"
     report = scan.report
-    if name := scan.marked(f"{group}/name"):
-        namespace = scan.marked(f"{group}/namespace") or report.namespace
-        pause, resume = _annotated(report.namespace, "statefulset", report.name, {f"{group}/reconcile": "disabled"})
-        is_paused = scan.marked(f"{group}/reconcile") == "disabled"
-        if not is_paused and scan.read(f"kustomizations.{group}", namespace, name).at("spec", "suspend"):
+    if name := scan.annotation_or_label(f"{group}/name"):
+        namespace = scan.annotation_or_label(f"{group}/namespace") or report.namespace
+        pause, resume = _annotation_commands(
+            report.namespace, "statefulset", report.name, {f"{group}/reconcile": "disabled"}
+        )
+        is_paused = scan.annotation_or_label(f"{group}/reconcile") == "disabled"
+        if not is_paused and scan.read(f"kustomizations.{group}", namespace, name).get("spec", "suspend"):
             is_paused = True
-            resume = _patch(namespace, f"kustomizations.{group}", name, suspend=None)
+            resume = _patch_command(namespace, f"kustomizations.{group}", name, suspend=None)
         state = OwnerState.PAUSED if is_paused else OwnerState.ACTIVE
-        yield Owner(
-            "flux-kustomization", f"Flux Kustomization {namespace}/{name}", _PUTS_BACK, state, (pause,), (resume,)
+        yield OwningController(
+            "flux-kustomization",
+            f"Flux Kustomization {namespace}/{name}",
+            _REVERTS_TEMPLATE,
+            state,
+            (pause,),
+            (resume,),
         )
 
 
-def _flux_helm_release(scan: _Look) -> Iterator[Owner]:
+def _detect_flux_helm_release(scan: _OwnerScan) -> Iterator[OwningController]:
     """Yield the Flux HelmRelease that manages the StatefulSet, if any.
 
     The commands use the field manager `flux-client-side-apply`. A Kustomization that applies the HelmRelease would
     revert any other kubectl change.
     """
     group = "helm.toolkit.fluxcd.io"
-    if name := scan.marked(f"{group}/name"):
-        namespace = scan.marked(f"{group}/namespace") or scan.report.namespace
+    if name := scan.annotation_or_label(f"{group}/name"):
+        namespace = scan.annotation_or_label(f"{group}/namespace") or scan.report.namespace
         resource = f"helmreleases.{group}"
         result = scan.read(resource, namespace, name)
         manager = "--field-manager=flux-client-side-apply"
-        yield Owner(
+        yield OwningController(
             "flux-helmrelease",
             f"Flux HelmRelease {namespace}/{name}",
-            _PUTS_BACK,
-            pause=(_patch(namespace, resource, name, manager, suspend=True),),
-            wake=(_patch(namespace, resource, name, manager, suspend=None),),
-            **result.state(is_paused=result.at("spec", "suspend")),
+            _REVERTS_TEMPLATE,
+            pause_commands=(_patch_command(namespace, resource, name, manager, suspend=True),),
+            resume_commands=(_patch_command(namespace, resource, name, manager, suspend=None),),
+            **result.state_fields(is_paused=result.get("spec", "suspend")),
         )
 
 
-def _helm(scan: _Look) -> Iterator[Owner]:
+def _detect_helm(scan: _OwnerScan) -> Iterator[OwningController]:
     """Yield the StatefulSet's Helm release if an operation on it may be in progress.
 
     The status comes from the labels of Helm's release Secrets. It remains pending if Helm was killed.
     """
-    if not (name := scan.marked("meta.helm.sh/release-name")):
+    if not (name := scan.annotation_or_label("meta.helm.sh/release-name")):
         return
-    namespace = scan.marked("meta.helm.sh/release-namespace") or scan.report.namespace
-    result = scan.read("secrets", namespace, labelSelector=f"owner=helm,name={name}", accept=_METADATA)
-    revisions: list[dict[str, str]] = [_Read(secret).at("metadata", "labels") for secret in result.at("items") or ()]
+    namespace = scan.annotation_or_label("meta.helm.sh/release-namespace") or scan.report.namespace
+    result = scan.read("secrets", namespace, labelSelector=f"owner=helm,name={name}", accept=_ACCEPT_METADATA)
+    revisions: list[dict[str, str]] = [
+        _ResourceResult(secret).get("metadata", "labels") for secret in result.get("items") or ()
+    ]
     status = max(revisions, key=lambda labels: int(labels.get("version", 0))).get("status", "") if revisions else ""
-    if result.why_not or status.startswith(("pending-", "uninstalling")):
+    if result.error or status.startswith(("pending-", "uninstalling")):
         history = shlex.join(["helm", "-n", namespace, "history", name])
-        yield Owner(
+        yield OwningController(
             "helm",
             f"Helm release {namespace}/{name}",
             "reverts changes to the StatefulSet's pod template during an upgrade or rollback. The pods could then "
             f"start before their data is restored. Wait for any running Helm operation to finish (see `{history}`). "
             "Do not start a new Helm operation",
             OwnerState.UNKNOWN,
-            why_unknown=result.why_not
+            unknown_reason=result.error
             or f"the release status is {status} (a Helm operation is in progress or was interrupted)",
         )
 
 
-def _hypershift(scan: _Look) -> Iterator[Owner]:
+def _detect_hypershift(scan: _OwnerScan) -> Iterator[OwningController]:
     """Yield the HyperShift HostedCluster that owns the StatefulSet, and any unfinished etcd-recovery Job.
 
     A HostedCluster propagates `pausedUntil` to its HostedControlPlane (hostedcluster_controller.go, etcd_recovery.go).
     """
     control_plane_namespace = scan.report.namespace
-    for name in scan.owned_by(_HYPERSHIFT):
+    for name in scan.owner_names(_HYPERSHIFT):
         result = scan.read(f"hostedcontrolplanes.{_HYPERSHIFT}", control_plane_namespace, name)
         resource = f"hostedclusters.{_HYPERSHIFT}"
         cluster = (
-            result.at("metadata", "annotations", f"{_HYPERSHIFT}/cluster")
+            result.get("metadata", "annotations", f"{_HYPERSHIFT}/cluster")
             or f"{control_plane_namespace.removesuffix(f'-{name}')}/{name}"
         )
         namespace, _, cluster_name = cluster.partition("/")
-        yield Owner(
+        yield OwningController(
             "hypershift",
             f"HyperShift HostedCluster {cluster}",
             "reverts changes to the StatefulSet's pod template and deletes the PVC of a failing member",
-            pause=(_patch(namespace, resource, cluster_name, pausedUntil="true"),),
-            wake=(_patch(namespace, resource, cluster_name, pausedUntil=None),),
-            **result.state(is_paused=scan.lasts(result.at("spec", "pausedUntil"))),
+            pause_commands=(_patch_command(namespace, resource, cluster_name, pausedUntil="true"),),
+            resume_commands=(_patch_command(namespace, resource, cluster_name, pausedUntil=None),),
+            **result.state_fields(is_paused=scan.outlasts_recovery(result.get("spec", "pausedUntil"))),
         )
         job = scan.read("jobs.batch", control_plane_namespace, "etcd-recovery")
         true_conditions = (
-            condition["type"] for condition in job.at("status", "conditions") or () if condition["status"] == "True"
+            condition["type"] for condition in job.get("status", "conditions") or () if condition["status"] == "True"
         )
         if not job.is_missing and not {"Complete", "Failed"} & set(true_conditions):
-            yield Owner(
+            yield OwningController(
                 "hypershift-job",
                 f"HyperShift Job {control_plane_namespace}/etcd-recovery",
                 "deletes the pod and PVC of a failing member, even while the HostedCluster is paused",
-                pause=(
+                pause_commands=(
                     _kubectl(
                         control_plane_namespace,
                         "delete",
@@ -291,11 +309,11 @@ def _hypershift(scan: _Look) -> Iterator[Owner]:
                         "--ignore-not-found",
                     ),
                 ),
-                **job.state(is_paused=False),
+                **job.state_fields(is_paused=False),
             )
 
 
-def _etcd_druid(scan: _Look) -> Iterator[Owner]:
+def _detect_etcd_druid(scan: _OwnerScan) -> Iterator[OwningController]:
     """Yield the etcd-druid resource that owns the StatefulSet, if any.
 
     etcd-druid ignores the values of the pause annotations. See "Managing ETCD Clusters" in its documentation.
@@ -303,20 +321,20 @@ def _etcd_druid(scan: _Look) -> Iterator[Owner]:
     namespace = scan.report.namespace
     resource = f"etcds.{_DRUID}"
     annotations = {f"{_DRUID}/suspend-etcd-spec-reconcile": "", f"{_DRUID}/disable-etcd-component-protection": ""}
-    for name in scan.owned_by(_DRUID):
+    for name in scan.owner_names(_DRUID):
         result = scan.read(resource, namespace, name)
-        pause, resume = _annotated(namespace, resource, name, annotations)
-        yield Owner(
+        pause, resume = _annotation_commands(namespace, resource, name, annotations)
+        yield OwningController(
             "etcd-druid",
             f"the Etcd resource {namespace}/{name} (etcd-druid)",
             "rejects all changes to the StatefulSet and reverts its pod template",
-            pause=(pause,),
-            wake=(resume,),
-            **result.state(is_paused=annotations.keys() <= set(result.at("metadata", "annotations") or ())),
+            pause_commands=(pause,),
+            resume_commands=(resume,),
+            **result.state_fields(is_paused=annotations.keys() <= set(result.get("metadata", "annotations") or ())),
         )
 
 
-def _etcd_operator(scan: _Look) -> Iterator[Owner]:
+def _detect_etcd_operator(scan: _OwnerScan) -> Iterator[OwningController]:
     """Yield the etcd-operator if it owns the StatefulSet.
 
     It has no pause setting, so it must be scaled to zero. The Deployment's name and namespace are the defaults from its
@@ -324,52 +342,56 @@ def _etcd_operator(scan: _Look) -> Iterator[Owner]:
     """
     namespace = "etcd-operator-system"
     deployment = "etcd-operator-controller-manager"
-    for name in scan.owned_by(_ETCD_OPERATOR):
+    for name in scan.owner_names(_ETCD_OPERATOR):
         result = scan.read("deployments.apps", namespace, deployment)
         scale = _kubectl(namespace, "scale", "deployment", deployment)
-        yield Owner(
+        yield OwningController(
             "etcd-operator",
             f"the etcd-operator for EtcdCluster {scan.report.namespace}/{name}",
             "overwrites the StatefulSet on every reconciliation, and can add and remove members",
-            pause=(f"{scale} --replicas=0",),
-            wake=(f"{scale} --replicas=1",),
-            **result.state(is_paused=result.at("spec", "replicas") == 0 and not result.at("status", "replicas")),
+            pause_commands=(f"{scale} --replicas=0",),
+            resume_commands=(f"{scale} --replicas=1",),
+            **result.state_fields(
+                is_paused=result.get("spec", "replicas") == 0 and not result.get("status", "replicas")
+            ),
         )
 
 
-def _other_controllers(scan: _Look) -> Iterator[Owner]:
+def _detect_other_controllers(scan: _OwnerScan) -> Iterator[OwningController]:
     known_groups = (_HYPERSHIFT, _DRUID, _ETCD_OPERATOR)
     others = [
         f"{reference['kind']} {reference['name']} ({reference['apiVersion']})"
-        for group, reference in scan.references()
+        for group, reference in scan.owner_references()
         if group not in known_groups
     ]
     if others:
-        yield Owner(
+        yield OwningController(
             "controller",
             f"the controller of {', '.join(others)}",
             "owns the StatefulSet and may revert changes to its pod template. Pause the controller as described in "
             "its documentation, or scale its Deployment to 0",
             OwnerState.UNKNOWN,
-            why_unknown="etcd-dr does not recognize this controller",
+            unknown_reason="etcd-dr does not recognize this controller",
         )
 
 
-def _script(scan: _Look, setting: ScriptSetting, disarm: Callable[[list[str]], list[str]]) -> Iterator[Owner]:
+def _detect_bitnami_script(
+    scan: _OwnerScan, setting: ScriptSetting, disarm: Callable[[list[str]], list[str]]
+) -> Iterator[OwningController]:
     """Yield an owner for a Bitnami script that is enabled, or that the user has marked as paused.
 
     Running pods keep their original settings. `disarm` returns the commands that disable the script in those pods.
     """
     report = scan.report
     is_set = setting.is_in_template(report)
-    pods = setting.pods_with_it(report)
-    if not (is_set or pods or scan.marked(SAID_PAUSED + setting.name)):
+    pods = setting.affected_pods(report)
+    if not (is_set or pods or scan.annotation_or_label(PAUSED_ANNOTATION_PREFIX + setting.name)):
         return
 
     pause = []
     if is_set:
         state = OwnerState.ACTIVE
-        pause.append(setting.turn_off(report))
+        pause.append(setting.disable_command(report))
     elif pods:
         state = OwnerState.UNKNOWN
     else:
@@ -381,10 +403,12 @@ def _script(scan: _Look, setting: ScriptSetting, disarm: Callable[[list[str]], l
         if pods
         else "no pod is currently running with this setting"
     )
-    yield Owner(setting.name, setting.title, setting.harm, state, (*pause,), (roll_pods(report),), why_unknown)
+    yield OwningController(
+        setting.name, setting.title, setting.harm, state, (*pause,), (rolling_update_command(report),), why_unknown
+    )
 
 
-def _bitnami_restore(scan: _Look) -> Iterator[Owner]:
+def _detect_bitnami_restore(scan: _OwnerScan) -> Iterator[OwningController]:
     """Detect Bitnami's disaster recovery script.
 
     To disable it, the snapshots in the shared /snapshots directory are moved to a subdirectory. The script then exits
@@ -396,10 +420,10 @@ def _bitnami_restore(scan: _Look) -> Iterator[Owner]:
         pod = next((pod for pod in pods if "running" in scan.report.status(pod).get("state", {})), pods[0])
         return [scan.report.kubectl("exec", pod, "-c", scan.statefulset.container["name"], "--", "sh", "-c", script)]
 
-    return _script(scan, DISASTER_RECOVERY, disarm)
+    return _detect_bitnami_script(scan, DISASTER_RECOVERY, disarm)
 
 
-def _bitnami_prestop(scan: _Look) -> Iterator[Owner]:
+def _detect_bitnami_prestop(scan: _OwnerScan) -> Iterator[OwningController]:
     """Detect Bitnami's preStop hook.
 
     The hook skips `member remove` if it cannot open its log, so a dangling symlink disables it. The next container
@@ -413,44 +437,49 @@ def _bitnami_prestop(scan: _Look) -> Iterator[Owner]:
         link = ("ln", "-sf", "/nonexistent/log", f"{volume}/member_removal.log")
         return [scan.report.kubectl("exec", pod, "-c", container, "--", *link) for pod in pods]
 
-    return _script(scan, PRESTOP, disarm)
+    return _detect_bitnami_script(scan, PRESTOP, disarm)
 
 
-_ROWS = (
-    _argo_cd,
-    _flux_kustomization,
-    _flux_helm_release,
-    _helm,
-    _hypershift,
-    _etcd_druid,
-    _etcd_operator,
-    _other_controllers,
-    _bitnami_restore,
-    _bitnami_prestop,
+_DETECTORS = (
+    _detect_argo_cd,
+    _detect_flux_kustomization,
+    _detect_flux_helm_release,
+    _detect_helm,
+    _detect_hypershift,
+    _detect_etcd_druid,
+    _detect_etcd_operator,
+    _detect_other_controllers,
+    _detect_bitnami_restore,
+    _detect_bitnami_prestop,
 )
 
 
-def find_owners(api: Reader, report: StatefulSetReport, *, now: datetime | None = None) -> tuple[Owner, ...]:
+def find_owners(
+    api: KubernetesReader, report: StatefulSetReport, *, now: datetime | None = None
+) -> tuple[OwningController, ...]:
     """Return all owners of a StatefulSet, including paused ones. Only resources that it refers to are queried."""
     if report.statefulset is None:
         return ()
-    scan = _Look(api, report, report.statefulset, now or datetime.now(UTC))
-    return tuple(_with_statement(owner, scan) for detect in _ROWS for owner in detect(scan))
+    scan = _OwnerScan(api, report, report.statefulset, now or datetime.now(UTC))
+    return tuple(_apply_confirmation(owner, scan) for detect in _DETECTORS for owner in detect(scan))
 
 
-def need_paused_owners(api: Reader, report: StatefulSetReport) -> None:
+def require_paused_owners(api: KubernetesReader, report: StatefulSetReport) -> None:
     """Raise OwnerActive unless all owners of the StatefulSet are paused. The error includes the pause commands."""
-    refuse_unpaused(find_owners(api, report), statefulset=str(report))
+    raise_if_not_paused(find_owners(api, report), statefulset=str(report))
 
 
-def _with_statement(owner: Owner, scan: _Look) -> Owner:
+def _apply_confirmation(owner: OwningController, scan: _OwnerScan) -> OwningController:
     """Add the confirmation commands to an owner whose state cannot be verified, and apply an existing confirmation."""
-    if not owner.why_unknown:
+    if not owner.unknown_reason:
         return owner
-    key = SAID_PAUSED + owner.name
-    until = f"{scan.now + _STATEMENT_LASTS:%Y-%m-%dT%H}:00:00Z"
-    confirm, revoke = _annotated(scan.report.namespace, "statefulset", scan.report.name, {key: until})
-    is_confirmed = owner.state is OwnerState.UNKNOWN and scan.lasts(scan.marked(key))
+    key = PAUSED_ANNOTATION_PREFIX + owner.name
+    until = f"{scan.now + _CONFIRMATION_LIFETIME:%Y-%m-%dT%H}:00:00Z"
+    confirm, revoke = _annotation_commands(scan.report.namespace, "statefulset", scan.report.name, {key: until})
+    is_confirmed = owner.state is OwnerState.UNKNOWN and scan.outlasts_recovery(scan.annotation_or_label(key))
     return replace(
-        owner, state=OwnerState.SAID_PAUSED if is_confirmed else owner.state, say=confirm, wake=(*owner.wake, revoke)
+        owner,
+        state=OwnerState.SAID_PAUSED if is_confirmed else owner.state,
+        confirm_command=confirm,
+        resume_commands=(*owner.resume_commands, revoke),
     )

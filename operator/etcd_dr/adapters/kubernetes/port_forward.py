@@ -20,14 +20,14 @@ import time
 from contextlib import closing
 
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
-from etcd_dr.adapters.kubernetes.stream import STREAM_ERRORS, Stream
+from etcd_dr.adapters.kubernetes.stream import STREAM_ERRORS, PodStream
 from etcd_dr.domain.nodes.statefulset import Document, container_status
 from etcd_dr.errors import ApiDenied, EtcdError, KubernetesError, MemberNotAsked, MemberUnreachable, ResourceMissing
 from etcd_dr.hints import ShellCommand, hint
 
 _PROTOCOL = "v4.channel.k8s.io"
-_DATA = b"\0"
-_PIECE_BYTES = 64 << 10
+_DATA_CHANNEL = b"\0"
+_CHUNK_BYTES = 64 << 10
 _STALL_SECONDS = 60.0  # applies within a frame; the caller enforces timeouts between frames
 
 
@@ -38,32 +38,34 @@ class PortForward:
     the address that a port-forward connects to.
     """
 
-    def __init__(self, api: StatefulSetApi, pod: str, port: int, *, url: str, container: str, is_deaf: bool) -> None:
+    def __init__(
+        self, api: StatefulSetApi, pod: str, port: int, *, url: str, container: str, is_loopback_closed: bool
+    ) -> None:
         self._api = api
         self._pod = pod
         self._port = port
         self._url = url
         self._container = container
-        self._is_deaf = is_deaf
+        self._is_loopback_closed = is_loopback_closed
         self._kubectl = f"kubectl -n {api.namespace}"
-        self._ended: EtcdError | None = None
+        self._last_error: EtcdError | None = None
         """The error that closed the last connection. It is cleared when another connection receives data."""
-        self._awaited: EtcdError | None = None
+        self._timeout_error: EtcdError | None = None
         """The error to report if the caller times out before any connection has been established."""
-        self._asked_at: float | None = None
+        self._requested_at: float | None = None
         self._opened_at: float | None = None
 
     @property
     def failure(self) -> EtcdError | None:
-        return self._ended or (self._awaited if self._opened_at is None else None)
+        return self._last_error or (self._timeout_error if self._opened_at is None else None)
 
-    def delay(self, seconds: float) -> EtcdError | None:
-        if self._asked_at is None or self._opened_at is None:
+    def slow_open_error(self, seconds: float) -> EtcdError | None:
+        if self._requested_at is None or self._opened_at is None:
             return None
-        if self._opened_at - max(self._asked_at, time.monotonic() - seconds) <= seconds / 2:
+        if self._opened_at - max(self._requested_at, time.monotonic() - seconds) <= seconds / 2:
             return None
         return MemberNotAsked(
-            f"opening the port-forward through the Kubernetes API took {self._opened_at - self._asked_at:.1f} s (the "
+            f"opening the port-forward through the Kubernetes API took {self._opened_at - self._requested_at:.1f} s (the "
             f"request timeout is {seconds:.3g} s)",
             subject=self._url,
             next_step="Increase the timeout, for example with --command-timeout 30s.",
@@ -72,8 +74,8 @@ class PortForward:
     def open(self, seconds: float) -> socket.socket:
         relay_socket, client_socket = socket.socketpair()
         client_socket.settimeout(seconds)
-        self._asked_at = self._asked_at or time.monotonic()
-        self._awaited = self._awaited or self._not_asked("the request timed out")
+        self._requested_at = self._requested_at or time.monotonic()
+        self._timeout_error = self._timeout_error or self._forward_error("the request timed out")
         threading.Thread(
             target=self._serve, args=(relay_socket, seconds), name=f"forward {self._url}", daemon=True
         ).start()
@@ -83,27 +85,31 @@ class PortForward:
         with local:
             try:
                 with closing(self._connect(seconds)) as remote:
-                    self._carry(local, remote)
+                    self._relay(local, remote)
             except EtcdError as error:
-                self._ended = error
+                self._last_error = error
             except STREAM_ERRORS as error:
-                self._ended = self._not_asked(f"connection lost ({error})")
+                self._last_error = self._forward_error(f"connection lost ({error})")
 
-    def _connect(self, seconds: float) -> Stream:
+    def _connect(self, seconds: float) -> PodStream:
         """Check that etcd is running in the pod, and open the port-forward. Raises EtcdError on failure."""
         path = self._api.path_of("pods", self._pod)
         try:
             pod = self._api.api.get(path, seconds=seconds)
         except ResourceMissing as error:
-            raise self._down(f"pod {self._pod} not found", f"describe statefulset {self._api.name}") from error
+            raise self._unreachable_error(
+                f"pod {self._pod} not found", f"describe statefulset {self._api.name}"
+            ) from error
         except KubernetesError as error:
-            raise self._not_asked(error.message, error) from error
-        if reason := _why_not_running(pod, self._pod, self._container):
-            raise self._down(reason, f"describe pod {self._pod}")
+            raise self._forward_error(error.message, error) from error
+        if reason := _not_running_reason(pod, self._pod, self._container):
+            raise self._unreachable_error(reason, f"describe pod {self._pod}")
 
         message = f"node {pod['spec'].get('nodeName')}, which runs pod {self._pod}, is not responding"
-        node_error = self._not_asked(message) if _is_ready(pod) else self._down(message, "get pods -o wide")
-        self._awaited = node_error
+        node_error = (
+            self._forward_error(message) if _is_ready(pod) else self._unreachable_error(message, "get pods -o wide")
+        )
+        self._timeout_error = node_error
         try:
             remote = self._api.api.websocket(
                 f"{path}/portforward", [("ports", str(self._port))], protocol=_PROTOCOL, seconds=seconds
@@ -112,15 +118,15 @@ class PortForward:
             is_node_failure = "backend" in error.message or "Timeout" in str(error.context.get("kind"))
             if is_node_failure:
                 raise node_error from error
-            raise self._not_asked(error.message, error) from error
+            raise self._forward_error(error.message, error) from error
 
         # Keep MemberUnreachable until data arrives. "Connection refused" is reported only after the stream opens.
-        if not isinstance(self._ended, MemberUnreachable):
-            self._ended = None
+        if not isinstance(self._last_error, MemberUnreachable):
+            self._last_error = None
         self._opened_at = self._opened_at or time.monotonic()
         return remote
 
-    def _carry(self, local: socket.socket, remote: Stream) -> None:
+    def _relay(self, local: socket.socket, remote: PodStream) -> None:
         """Copy data in both directions until either side closes.
 
         Raises EtcdError if the kubelet reports an error, and one of `STREAM_ERRORS` if the WebSocket fails.
@@ -136,24 +142,24 @@ class PortForward:
                 body = frame[1:]
                 if body and channel not in opened_channels:
                     opened_channels.add(channel)
-                elif body and channel != _DATA:
-                    self._heard(body.decode(errors="replace"))
+                elif body and channel != _DATA_CHANNEL:
+                    self._handle_error_frame(body.decode(errors="replace"))
                     return
                 elif body:
-                    self._ended = None
-                    if not _handed_on(local, body):
+                    self._last_error = None
+                    if not _try_send(local, body):
                         return
             if is_local_readable:
-                if not (chunk := _taken(local)):
+                if not (chunk := _receive_chunk(local)):
                     return
-                remote.send(_DATA + chunk, seconds=_STALL_SECONDS)
+                remote.send(_DATA_CHANNEL + chunk, seconds=_STALL_SECONDS)
 
-    def _heard(self, message: str) -> None:
+    def _handle_error_frame(self, message: str) -> None:
         """Raise the error for a message on the error channel, unless etcd merely closed an accepted connection."""
         if "refused" not in message.lower():
             if "reset by peer" not in message and "broken pipe" not in message:
-                raise self._not_asked(message[:300])
-        elif self._is_deaf:
+                raise self._forward_error(message[:300])
+        elif self._is_loopback_closed:
             raise MemberNotAsked(
                 f"cannot port-forward to pod {self._pod}: etcd listens on the pod IP (port {self._port}) but not on "
                 "localhost",
@@ -162,13 +168,15 @@ class PortForward:
                 "(--listen-client-urls).",
             )
         else:
-            raise self._down(f"connection refused in pod {self._pod}", f"logs {self._pod} -c {self._container}")
+            raise self._unreachable_error(
+                f"connection refused in pod {self._pod}", f"logs {self._pod} -c {self._container}"
+            )
 
-    def _down(self, message: str, kubectl_arguments: str) -> MemberUnreachable:
+    def _unreachable_error(self, message: str, kubectl_arguments: str) -> MemberUnreachable:
         next_step = hint("To find the cause, run:", ShellCommand(f"{self._kubectl} {kubectl_arguments}"))
         return MemberUnreachable(message, subject=self._url, next_step=next_step, context={"reason": "connect"})
 
-    def _not_asked(self, reason: str, error: KubernetesError | None = None) -> MemberNotAsked:
+    def _forward_error(self, reason: str, error: KubernetesError | None = None) -> MemberNotAsked:
         next_step = hint(
             "Test the port-forward manually:", ShellCommand(f"{self._kubectl} port-forward {self._pod} :{self._port}")
         )
@@ -199,7 +207,7 @@ def raise_if_forward_is_denied(api: StatefulSetApi, pod: str, *, seconds: float)
         return
 
 
-def _why_not_running(pod: Document, name: str, container: str) -> str:
+def _not_running_reason(pod: Document, name: str, container: str) -> str:
     if gates := pod["spec"].get("schedulingGates"):
         return f"pod {name} is blocked by the scheduling gate {gates[0]['name']}"
     state = container_status(pod, container).get("state") or {}
@@ -215,15 +223,15 @@ def _is_ready(pod: Document) -> bool:
     )
 
 
-def _taken(local: socket.socket) -> bytes:
+def _receive_chunk(local: socket.socket) -> bytes:
     """Read from the local socket. Return empty bytes if the client disconnected, which is not a tunnel failure."""
     try:
-        return local.recv(_PIECE_BYTES)
+        return local.recv(_CHUNK_BYTES)
     except OSError:
         return b""
 
 
-def _handed_on(local: socket.socket, body: bytes) -> bool:
+def _try_send(local: socket.socket, body: bytes) -> bool:
     try:
         local.sendall(body)
     except OSError:

@@ -19,24 +19,24 @@ from typing import Any, Literal
 
 from pydantic import ValidationError
 
-from etcd_dr.adapters.kubernetes.api import KubernetesApi, Watch
-from etcd_dr.adapters.kubernetes.fields import _without_empty, parse_time
+from etcd_dr.adapters.kubernetes.api import KubernetesApi, ResourceWatch
+from etcd_dr.adapters.kubernetes.fields import parse_time, without_empty
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.documents.requests import DrillResourceResult, SnapshotResourceResult
-from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer, RecoverySpec
+from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails, RecoverySpec
 from etcd_dr.domain.operator.requests import (
     NO_CAUTION,
-    Condition,
-    DrillAnswer,
-    ProofLine,
-    Request,
+    DrillRequestResult,
+    RequestCheckSummary,
+    RequestCondition,
     RequestKind,
-    RequestOrder,
     RequestPhase,
+    RequestResource,
+    RequestSpec,
     RequestStatus,
-    SnapshotAnswer,
+    SnapshotRequestResult,
 )
-from etcd_dr.domain.timestamps import time_document
+from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import ApiDenied, Failure
 from etcd_dr.hints import ShellCommand, hint, truncate_hint
 from etcd_dr.ports.operator import RequestChange, RequestChanges, RequestList
@@ -49,10 +49,10 @@ PLURALS = {
 }
 _RECORD_LABEL = "etcd-dr.io/record"
 _CLUSTER_LABEL = "etcd-dr.io/cluster"
-_NAME_CHARACTERS = re.compile(r"[^a-z0-9.-]")
+_INVALID_NAME_CHARACTERS = re.compile(r"[^a-z0-9.-]")
 _DEFAULT_STATUS_REASON = "WaitingForOperator"
-_OWNER = "etcd-dr"
-_MESSAGE_LIMIT = 1000  # the API server rejects core/v1 Event messages longer than 1024
+_FIELD_MANAGER = "etcd-dr"
+_MAX_EVENT_MESSAGE_LENGTH = 1000  # the API server rejects core/v1 Event messages longer than 1024
 
 
 class KubernetesRequestApi:
@@ -69,40 +69,40 @@ class KubernetesRequestApi:
     def close(self) -> None:
         self._api.close()
 
-    def create(self, order: RequestOrder) -> Request:
-        return parse(order.kind, self._api.create(self._path(order.kind), compose_request(order)))
+    def create(self, order: RequestSpec) -> RequestResource:
+        return parse_request(order.kind, self._api.create(self._path(order.kind), compose_request(order)))
 
     def list(self, kind: RequestKind) -> RequestList:
-        requests: list[Request] = []
+        requests: list[RequestResource] = []
         version = ""
         for page in self._api.pages(self._path(kind)):
             if page["metadata"]["resourceVersion"] != version:  # the first page, or a restarted listing
                 requests = []
                 version = str(page["metadata"]["resourceVersion"])
-            requests += [parse(kind, item) for item in page.get("items") or ()]
+            requests += [parse_request(kind, item) for item in page.get("items") or ()]
         return RequestList(tuple(requests), version)
 
-    def get(self, request: Request) -> Request:
-        return parse(request.kind, self._api.get(self._path(request.kind, request.name)))
+    def get(self, request: RequestResource) -> RequestResource:
+        return parse_request(request.kind, self._api.get(self._path(request.kind, request.name)))
 
     @contextmanager
     def watch(self, kind: RequestKind, *, since: str, seconds: int) -> Iterator[RequestChanges]:
         with self._api.watch(self._path(kind), since=since, seconds=seconds) as watch:
             yield RequestChanges(_changes(kind, watch), watch.stop)
 
-    def update_status(self, request: Request, status: RequestStatus) -> Request:
-        document = compose_status(request.kind, status, seen=request.seen, now=self._now())
+    def update_status(self, request: RequestResource, status: RequestStatus) -> RequestResource:
+        document = compose_status(request.kind, status, observed=request.adapter_data, now=self._now())
         body = {"metadata": {"resourceVersion": request.version}, "status": document}
         path = f"{self._path(request.kind, request.name)}/status"
-        return parse(request.kind, self._api.merge(path, body))
+        return parse_request(request.kind, self._api.merge(path, body))
 
-    def delete(self, request: Request) -> None:
+    def delete(self, request: RequestResource) -> None:
         self._api.delete(self._path(request.kind, request.name), uid=request.uid)
 
     def create_event(
-        self, request: Request, *, severity: Literal["Normal", "Warning"], reason: str, message: str
+        self, request: RequestResource, *, severity: Literal["Normal", "Warning"], reason: str, message: str
     ) -> None:
-        at = time_text(self._now())
+        at = format_optional_time(self._now())
         body = {
             "metadata": {"generateName": f"{request.name[:200]}."},
             "involvedObject": {
@@ -114,7 +114,7 @@ class KubernetesRequestApi:
             },
             "type": severity,
             "reason": reason,
-            "message": truncate_hint(message, _MESSAGE_LIMIT),
+            "message": truncate_hint(message, _MAX_EVENT_MESSAGE_LENGTH),
             "source": {"component": "etcd-dr", "host": self._holder},
             "firstTimestamp": at,
             "lastTimestamp": at,
@@ -126,17 +126,17 @@ class KubernetesRequestApi:
         kind = RequestKind.SNAPSHOT
         body = _compose_record(cluster, snapshot_id)
         path = self._path(kind, record_name(cluster, snapshot_id))
-        applied = self._api.apply(path, body, owner=_OWNER)
-        observed = parse(kind, applied).seen
+        applied = self._api.apply(path, body, owner=_FIELD_MANAGER)
+        observed = parse_request(kind, applied).adapter_data
         # A merge patch replaces the conditions. Server-side apply would keep the condition of the default status.
-        self._api.merge(f"{path}/status", {"status": compose_status(kind, status, seen=observed, now=self._now())})
+        self._api.merge(f"{path}/status", {"status": compose_status(kind, status, observed=observed, now=self._now())})
 
     def _path(self, kind: RequestKind, name: str = "") -> str:
         collection = f"/apis/{GROUP_VERSION}/namespaces/{self._api.namespace}/{PLURALS[kind]}"
         return f"{collection}/{name}" if name else collection
 
 
-def need_recovery_rights(pods: StatefulSetApi) -> None:
+def require_recovery_permissions(pods: StatefulSetApi) -> None:
     """Raise ApiDenied if the operator is not bound to the recovery Role.
 
     Without this check, an assessment would report every PVC as inaccessible.
@@ -153,24 +153,24 @@ def need_recovery_rights(pods: StatefulSetApi) -> None:
         )
 
 
-def _changes(kind: RequestKind, watch: Watch) -> Iterator[RequestChange]:
+def _changes(kind: RequestKind, watch: ResourceWatch) -> Iterator[RequestChange]:
     for event in watch:
         document: dict[str, Any] = event.document
         version = str(document["metadata"]["resourceVersion"])
         if event.kind == "BOOKMARK":
             yield RequestChange(version)
         else:
-            yield RequestChange(version, parse(kind, document), is_deleted=event.kind == "DELETED")
+            yield RequestChange(version, parse_request(kind, document), is_deleted=event.kind == "DELETED")
 
 
-def parse(kind: RequestKind, document: Mapping[str, Any]) -> Request:
+def parse_request(kind: RequestKind, document: Mapping[str, Any]) -> RequestResource:
     """Convert a custom resource to a `Request`."""
     metadata = document["metadata"]
-    spec = _mapping(document.get("spec"))
-    status = _mapping(document.get("status"))
-    spec_error = _faults(spec)
+    spec = _as_mapping(document.get("spec"))
+    status = _as_mapping(document.get("status"))
+    spec_error = _validate_spec(spec)
     ttl = spec.get("ttlSecondsAfterFinished")
-    request = Request(
+    request = RequestResource(
         kind=kind,
         namespace=str(metadata.get("namespace") or ""),
         name=str(metadata["name"]),
@@ -186,12 +186,12 @@ def parse(kind: RequestKind, document: Mapping[str, Any]) -> Request:
         claimed_by=str(status.get("claimedBy") or ""),
         started_at=parse_time(status.get("startedAt")),
         finished_at=parse_time(status.get("finishedAt")),
-        answer=_answer(kind, status),
-        failure=_parsed_failure(status),
-        is_record=_RECORD_LABEL in _mapping(metadata.get("labels")),
-        is_going=bool(metadata.get("deletionTimestamp")),
+        result=_parse_result(kind, status),
+        failure=_parse_failure(status),
+        is_record=_RECORD_LABEL in _as_mapping(metadata.get("labels")),
+        is_terminating=bool(metadata.get("deletionTimestamp")),
         malformed=spec_error,
-        seen=(metadata.get("generation"), status.get("conditions") or ()),
+        adapter_data=(metadata.get("generation"), status.get("conditions") or ()),
     )
     return _with_recovery(request, spec, status) if kind is RequestKind.RECOVERY else request
 
@@ -199,23 +199,23 @@ def parse(kind: RequestKind, document: Mapping[str, Any]) -> Request:
 def _parse_phase(status: Mapping[str, Any]) -> RequestPhase | None:
     """Return the phase that the operator has set, or None if the resource still has the CRD's default status."""
     phase = next((phase for phase in RequestPhase if phase.value == status.get("phase")), None)
-    reasons = [_mapping(condition).get("reason") for condition in status.get("conditions") or ()]
+    reasons = [_as_mapping(condition).get("reason") for condition in status.get("conditions") or ()]
     if phase is RequestPhase.PENDING and reasons == [_DEFAULT_STATUS_REASON]:
         return None
     return phase
 
 
-def _with_recovery(request: Request, spec: Mapping[str, Any], status: Mapping[str, Any]) -> Request:
+def _with_recovery(request: RequestResource, spec: Mapping[str, Any], status: Mapping[str, Any]) -> RequestResource:
     with suppress(ValidationError):
-        request = replace(request, recovery=RecoveryAnswer.model_validate(status))
+        request = replace(request, recovery=RecoveryResourceDetails.model_validate(status))
     try:
-        return replace(request, recovery_spec=RecoverySpec.model_validate(_without_empty(dict(spec))))
+        return replace(request, recovery_spec=RecoverySpec.model_validate(without_empty(dict(spec))))
     except ValidationError as error:
         first = error.errors()[0]
         return replace(request, malformed=f"spec.{first['loc'][0]}: {first['msg'].removeprefix('Value error, ')}")
 
 
-def _recovery_fields(result: RecoveryAnswer | None) -> dict[str, Any]:
+def _recovery_fields(result: RecoveryResourceDetails | None) -> dict[str, Any]:
     def normalize(value: Any, *, is_merged: bool) -> Any:
         """Replace empty values with null, which deletes a field in a merge patch.
 
@@ -223,20 +223,20 @@ def _recovery_fields(result: RecoveryAnswer | None) -> dict[str, Any]:
         """
         if isinstance(value, dict):
             fields = {key: normalize(item, is_merged=is_merged) for key, item in value.items()}
-            return fields if is_merged else _without_empty(fields)
+            return fields if is_merged else without_empty(fields)
         if isinstance(value, list):
             return [normalize(item, is_merged=False) for item in value if item] or None
         return None if value is False or value == "" else value
 
-    return dict(normalize((result or RecoveryAnswer()).model_dump(mode="json"), is_merged=True))
+    return dict(normalize((result or RecoveryResourceDetails()).model_dump(mode="json"), is_merged=True))
 
 
-def compose_status(kind: RequestKind, status: RequestStatus, *, seen: object, now: datetime) -> dict[str, Any]:
+def compose_status(kind: RequestKind, status: RequestStatus, *, observed: object, now: datetime) -> dict[str, Any]:
     """Build the status of a custom resource.
 
     `observed` contains the generation and conditions from when the request was read.
     """
-    generation, conditions = seen if isinstance(seen, tuple) else (None, ())
+    generation, conditions = observed if isinstance(observed, tuple) else (None, ())
     error = None
     if (failure := status.failure) is not None:
         error = {"code": failure.code, "message": failure.message, "nextStep": failure.next_step or None}
@@ -244,15 +244,15 @@ def compose_status(kind: RequestKind, status: RequestStatus, *, seen: object, no
         "phase": status.phase.value,
         "observedGeneration": generation,
         "claimedBy": status.claimed_by or None,
-        "startedAt": time_text(status.started_at),
-        "finishedAt": time_text(status.finished_at),
+        "startedAt": format_optional_time(status.started_at),
+        "finishedAt": format_optional_time(status.finished_at),
         "error": error,
-        "conditions": [_condition(condition, conditions, generation, now) for condition in status.conditions],
-        **(_recovery_fields(status.recovery) if kind is RequestKind.RECOVERY else _answer_fields(kind, status.answer)),
+        "conditions": [_compose_condition(condition, conditions, generation, now) for condition in status.conditions],
+        **(_recovery_fields(status.recovery) if kind is RequestKind.RECOVERY else _result_fields(kind, status.result)),
     }
 
 
-def compose_request(options: RequestOrder) -> dict[str, Any]:
+def compose_request(options: RequestSpec) -> dict[str, Any]:
     """Build the custom resource for a new request."""
     spec = {
         "cluster": options.cluster,
@@ -262,19 +262,21 @@ def compose_request(options: RequestOrder) -> dict[str, Any]:
         "ttlSecondsAfterFinished": None if options.ttl is None else int(options.ttl.total_seconds()),
     }
     metadata = (
-        {"name": options.name} if options.name else {"generateName": f"{_NAME_CHARACTERS.sub('-', options.cluster)}-"}
+        {"name": options.name}
+        if options.name
+        else {"generateName": f"{_INVALID_NAME_CHARACTERS.sub('-', options.cluster)}-"}
     )
     return {
         "apiVersion": GROUP_VERSION,
         "kind": options.kind.value,
         "metadata": metadata,
-        "spec": _without_empty(spec),
+        "spec": without_empty(spec),
     }
 
 
 def record_name(cluster: str, snapshot_id: str) -> str:
     """Return the RFC 1123 name of the EtcdSnapshot resource that records a stored snapshot."""
-    return f"{_NAME_CHARACTERS.sub('-', cluster)}-{snapshot_id.lower()}"
+    return f"{_INVALID_NAME_CHARACTERS.sub('-', cluster)}-{snapshot_id.lower()}"
 
 
 def _compose_record(cluster: str, snapshot_id: str) -> dict[str, Any]:
@@ -294,11 +296,11 @@ def _compose_record(cluster: str, snapshot_id: str) -> dict[str, Any]:
     }
 
 
-def time_text(timestamp: datetime | None) -> str | None:
-    return time_document(timestamp) if timestamp else None
+def format_optional_time(timestamp: datetime | None) -> str | None:
+    return format_rfc3339(timestamp) if timestamp else None
 
 
-def _faults(spec: Mapping[str, Any]) -> str:
+def _validate_spec(spec: Mapping[str, Any]) -> str:
     """Return the first schema violation in a spec, or an empty string if the spec is valid.
 
     The API server accepts invalid specs if the CRD's schema is missing or outdated.
@@ -314,21 +316,21 @@ def _faults(spec: Mapping[str, Any]) -> str:
     return ""
 
 
-def _answer(kind: RequestKind, status: Mapping[str, Any]) -> SnapshotAnswer | DrillAnswer | None:
+def _parse_result(kind: RequestKind, status: Mapping[str, Any]) -> SnapshotRequestResult | DrillRequestResult | None:
     """Parse the snapshot or drill result in a status. Return None if it is missing or invalid."""
     try:
         if kind is RequestKind.DRILL:
-            return _drill_answer(status) if status.get("result") else None
-        return _snapshot_answer(status) if status.get("snapshotID") else None
+            return _parse_drill_result(status) if status.get("result") else None
+        return _parse_snapshot_result(status) if status.get("snapshotID") else None
     except (KeyError, TypeError, ValueError):
         return None
 
 
-def _snapshot_answer(status: Mapping[str, Any]) -> SnapshotAnswer:
+def _parse_snapshot_result(status: Mapping[str, Any]) -> SnapshotRequestResult:
     taken_at = parse_time(status["takenAt"])
     if taken_at is None:
         raise ValueError("takenAt is not a valid timestamp")
-    return SnapshotAnswer(
+    return SnapshotRequestResult(
         snapshot_id=str(status["snapshotID"]),
         taken_at=taken_at,
         revision=int(status["revision"]),
@@ -338,36 +340,38 @@ def _snapshot_answer(status: Mapping[str, Any]) -> SnapshotAnswer:
         proven=str(status["proven"]),
         is_pinned=bool(status.get("pinned")),
         proofs=tuple(
-            ProofLine(item["level"], item["result"], parse_time(item.get("at")), item.get("detail", ""))
+            RequestCheckSummary(item["level"], item["result"], parse_time(item.get("at")), item.get("detail", ""))
             for item in status.get("proofs") or ()
         ),
         caution=str(status.get("caution") or NO_CAUTION),
     )
 
 
-def _drill_answer(status: Mapping[str, Any]) -> DrillAnswer:
-    return DrillAnswer(
+def _parse_drill_result(status: Mapping[str, Any]) -> DrillRequestResult:
+    return DrillRequestResult(
         snapshot_id=str(status.get("snapshotID") or ""),
         result=str(status["result"]),
         rto_seconds=status.get("rtoSeconds"),
         objective_seconds=status.get("objectiveSeconds"),
         checks=tuple(
-            ProofLine(item["name"], item["result"], detail=item.get("detail", ""))
+            RequestCheckSummary(item["name"], item["result"], detail=item.get("detail", ""))
             for item in status.get("checks") or ()
         ),
     )
 
 
-def _answer_fields(kind: RequestKind, result: SnapshotAnswer | DrillAnswer | None) -> dict[str, Any]:
-    if isinstance(result, SnapshotAnswer):
+def _result_fields(kind: RequestKind, result: SnapshotRequestResult | DrillRequestResult | None) -> dict[str, Any]:
+    if isinstance(result, SnapshotRequestResult):
         return SnapshotResourceResult.of(result).to_dict()
-    if isinstance(result, DrillAnswer):
+    if isinstance(result, DrillRequestResult):
         return DrillResourceResult.of(result).to_dict()
     empty = DrillResourceResult() if kind is RequestKind.DRILL else SnapshotResourceResult()
     return empty.to_dict()
 
 
-def _condition(condition: Condition, previous_conditions: Any, generation: object, now: datetime) -> dict[str, Any]:
+def _compose_condition(
+    condition: RequestCondition, previous_conditions: Any, generation: object, now: datetime
+) -> dict[str, Any]:
     status = {True: "True", False: "False", None: "Unknown"}[condition.holds]
     previous: Mapping[str, Any] = next((item for item in previous_conditions if item.get("type") == condition.name), {})
     since = previous.get("lastTransitionTime") if previous.get("status") == status else None
@@ -375,19 +379,19 @@ def _condition(condition: Condition, previous_conditions: Any, generation: objec
         "type": condition.name,
         "status": status,
         "observedGeneration": generation,
-        "lastTransitionTime": since or time_text(now),
+        "lastTransitionTime": since or format_optional_time(now),
         "reason": condition.reason,
         "message": condition.message,
     }
-    return _without_empty(document)
+    return without_empty(document)
 
 
-def _parsed_failure(status: Mapping[str, Any]) -> Failure | None:
-    error = _mapping(status.get("error"))
+def _parse_failure(status: Mapping[str, Any]) -> Failure | None:
+    error = _as_mapping(status.get("error"))
     if not error:
         return None
     return Failure(str(error.get("code", "")), str(error.get("message", "")), str(error.get("nextStep", "")))
 
 
-def _mapping(value: object) -> Mapping[str, Any]:
+def _as_mapping(value: object) -> Mapping[str, Any]:
     return value if isinstance(value, dict) else {}

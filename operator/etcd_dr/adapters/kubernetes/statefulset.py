@@ -12,13 +12,13 @@ from pathlib import Path
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
 from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.config.connections import PodsSection
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer
+from etcd_dr.domain.members.observation import NOT_PROBED, ProbeResult
 from etcd_dr.domain.nodes.statefulset import Document, StatefulSet, StatefulSetReport
 from etcd_dr.errors import ApiDenied, Failure, KubernetesError, ResourceMissing
 from etcd_dr.hints import ShellCommand, hint
 
-VOLUMES = "/api/v1/persistentvolumes"
-_LEAST_MINOR = 30
+VOLUMES_PATH = "/api/v1/persistentvolumes"
+_MIN_MINOR_VERSION = 30
 """Kubernetes 1.30 is the first version with stable scheduling gates and an `exec` that can close standard input."""
 
 
@@ -34,7 +34,7 @@ def open_statefulset(section: PodsSection) -> StatefulSetApi:
     api = open_api(
         kubeconfig=Path(kubeconfig) if kubeconfig else None, context=section.context, namespace=namespace or None
     )
-    return StatefulSetApi(api, name, container=section.container or "", is_inside=not kubeconfig)
+    return StatefulSetApi(api, name, container=section.container or "", is_in_cluster=not kubeconfig)
 
 
 class StatefulSetApi:
@@ -43,9 +43,9 @@ class StatefulSetApi:
     `is_in_cluster` means that this process runs in a pod in the same cluster. All requests can raise KubernetesError.
     """
 
-    def __init__(self, api: KubernetesApi, name: str, *, container: str = "", is_inside: bool = False) -> None:
+    def __init__(self, api: KubernetesApi, name: str, *, container: str = "", is_in_cluster: bool = False) -> None:
         self.api = api
-        self.is_inside = is_inside
+        self.is_in_cluster = is_in_cluster
         self.name = name
         self.namespace = api.namespace
         self.path = f"/apis/apps/v1/namespaces/{api.namespace}/statefulsets/{name}"
@@ -99,12 +99,12 @@ class StatefulSetApi:
                 "`etcd-dr docs pod-support/permissions`.",
             )
 
-    def need_gates(self) -> None:
+    def require_scheduling_gates(self) -> None:
         """Raise KubernetesError if the Kubernetes version is too old for a recovery."""
         version = self.api.get("/version").get("gitVersion", "")
-        if (match := re.match(r"v1\.(\d+)", version)) and int(match[1]) < _LEAST_MINOR:
+        if (match := re.match(r"v1\.(\d+)", version)) and int(match[1]) < _MIN_MINOR_VERSION:
             raise KubernetesError(
-                f"PVC inspection and recovery require Kubernetes 1.{_LEAST_MINOR} or later (server version: {version})",
+                f"PVC inspection and recovery require Kubernetes 1.{_MIN_MINOR_VERSION} or later (server version: {version})",
                 subject=self.api.host,
                 next_step=hint(
                     "Snapshots and health checks are still supported. To download a snapshot for a manual restore, "
@@ -119,7 +119,7 @@ class StatefulSetApi:
         Secrets and ConfigMaps that the user may not read are omitted.
         """
         statefulset = self.statefulset()
-        templates = "|".join(map(re.escape, statefulset.claims_of(""))) if statefulset else ".+"
+        templates = "|".join(map(re.escape, statefulset.pvc_names(""))) if statefulset else ".+"
         pvc_pattern = re.compile(rf"({templates})-{re.escape(self.name)}-\d+")
         pod_pattern = re.compile(rf"{re.escape(self.name)}-\d+")
         values = {}
@@ -129,7 +129,7 @@ class StatefulSetApi:
         labels = statefulset.spec["selector"].get("matchLabels", {}) if statefulset else {}
         selector = ",".join(f"{name}={value}" for name, value in labels.items())
         pods = self.api.get(self.path_of("pods"), labelSelector=selector)["items"] if statefulset else ()
-        pvcs = self._all(self.path_of("persistentvolumeclaims"))
+        pvcs = self._list_items(self.path_of("persistentvolumeclaims"))
         return StatefulSetReport(
             self.namespace,
             self.name,
@@ -137,7 +137,7 @@ class StatefulSetApi:
             values,
             pods={name: item for item in pods if pod_pattern.fullmatch(name := item["metadata"]["name"])},
             claims={name: item for item in pvcs if pvc_pattern.fullmatch(name := item["metadata"]["name"])},
-            volumes=self._volumes(pvc_pattern) if with_volumes else NOT_ASKED,
+            volumes=self._list_volumes(pvc_pattern) if with_volumes else NOT_PROBED,
         )
 
     def data(self, kind: str, name: str) -> Mapping[str, bytes]:
@@ -145,7 +145,7 @@ class StatefulSetApi:
         data = (self.find(f"{kind.lower()}s", name) or {}).get("data") or {}
         return {key: base64.b64decode(text) if kind == "secret" else text.encode() for key, text in data.items()}
 
-    def _volumes(self, pvc_pattern: re.Pattern[str]) -> Answer[tuple[Document, ...]]:
+    def _list_volumes(self, pvc_pattern: re.Pattern[str]) -> ProbeResult[tuple[Document, ...]]:
         def belongs_to_statefulset(volume: Document) -> bool:
             claim_ref = volume["spec"].get("claimRef") or {}
             return (
@@ -154,10 +154,10 @@ class StatefulSetApi:
             )
 
         try:
-            return Answer(tuple(filter(belongs_to_statefulset, self._all(VOLUMES))))
+            return ProbeResult(tuple(filter(belongs_to_statefulset, self._list_items(VOLUMES_PATH))))
         except ApiDenied as error:
-            return Answer.failed(Failure.of(error))
+            return ProbeResult.failed(Failure.of(error))
 
-    def _all(self, path: str) -> Iterator[Document]:
+    def _list_items(self, path: str) -> Iterator[Document]:
         for page in self.api.pages(path):
             yield from page["items"]

@@ -24,7 +24,7 @@ STREAM_ERRORS = (WebSocketException, OSError)
 _FAST_MASK_BYTES = 32 << 10
 
 
-class Stream:
+class PodStream:
     """A WebSocket for binary messages. `send`, `wait` and `receive` raise one of `STREAM_ERRORS` on failure."""
 
     def __init__(self, websocket: WebSocket, connection: socket.socket | SSLTransport) -> None:

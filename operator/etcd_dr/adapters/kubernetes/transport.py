@@ -23,17 +23,17 @@ _PROXY_SCHEMES = ("http", "https", "socks5", "socks5h", "socks4", "socks4a")
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class KubernetesLogin:
     """The server address and credentials. `expires_at` is set if a credential plug-in reported an expiration time."""
 
     configuration: Configuration
     expires_at: datetime | None = None
 
 
-class Transport:
+class KubernetesTransport:
     """A connection pool for one login. Raises ConfigError if the proxy URL is invalid."""
 
-    def __init__(self, login: Login) -> None:
+    def __init__(self, login: KubernetesLogin) -> None:
         configuration = login.configuration
         configuration.retries = False  # hidden retries would exceed the caller's timeout
         configuration.keep_alive = True  # NAT gateways drop idle TCP connections without notice

@@ -13,35 +13,35 @@ from __future__ import annotations
 from collections.abc import Mapping
 from contextlib import suppress
 
-from etcd_dr.adapters.kubernetes.statefulset import VOLUMES, StatefulSetApi
-from etcd_dr.domain.nodes.statefulset import KEEPER_OF, Document
-from etcd_dr.domain.text import for_count
+from etcd_dr.adapters.kubernetes.statefulset import VOLUMES_PATH, StatefulSetApi
+from etcd_dr.domain.nodes.statefulset import STATEFULSET_LABEL, Document
+from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import NodeFault, ResourceMissing
 from etcd_dr.hints import ShellCommand, hint
 
-_CLAIMS = "persistentvolumeclaims"
-_NO_CLAIM = "00000000-0000-0000-0000-000000000000"
+_PVCS = "persistentvolumeclaims"
+_NONEXISTENT_PVC_UID = "00000000-0000-0000-0000-000000000000"
 _RETAIN = {"persistentVolumeReclaimPolicy": "Retain"}
 
 
-class SetVolumes:
+class StatefulSetVolumes:
     """A `Volumes` implementation for the PVCs of one StatefulSet."""
 
     def __init__(self, statefulset: StatefulSetApi) -> None:
-        self._set = statefulset
+        self._statefulset = statefulset
         self._api = statefulset.api
 
     def close(self) -> None:
-        self._set.close()
+        self._statefulset.close()
 
     def bound_to(self, claim: str) -> str:
-        pvc = self._set.find(_CLAIMS, claim)
+        pvc = self._statefulset.find(_PVCS, claim)
         return str(pvc["spec"].get("volumeName") or "") if pvc else ""
 
     def annotate(self, volume: str, notes: Mapping[str, str]) -> None:
         with suppress(ResourceMissing):
             annotations = {name: text or None for name, text in notes.items()}
-            self._api.merge(f"{VOLUMES}/{volume}", {"metadata": {"annotations": annotations}})
+            self._api.merge(f"{VOLUMES_PATH}/{volume}", {"metadata": {"annotations": annotations}})
 
     def reserve(self, volume: str, claim: str) -> None:
         self._reserve(volume, claim)
@@ -49,34 +49,34 @@ class SetVolumes:
     def bind(self, volume: str, claim: str) -> str:
         reserved, pvc = self._reserve(volume, claim)
         if pvc is None:
-            self._make_claim(claim, reserved)
+            self._create_pvc(claim, reserved)
         elif pvc["metadata"].get("deletionTimestamp") or not _belongs_to(reserved, pvc):
-            return self._delete(pvc)
+            return self._delete_pvc(pvc)
         elif pvc["status"].get("phase") == "Bound":
             return ""
         return f"PVC {claim} is not bound yet"
 
     def release(self, volume: str, claim: str) -> str:
         try:
-            document = self._api.get(f"{VOLUMES}/{volume}")
+            document = self._api.get(f"{VOLUMES_PATH}/{volume}")
         except ResourceMissing:
             return ""
         claim_ref = document["spec"].get("claimRef") or {}
-        pvc = self._set.find(_CLAIMS, claim)
+        pvc = self._statefulset.find(_PVCS, claim)
         if pvc is not None and _belongs_to(document, pvc):
-            return self._delete(pvc)
+            return self._delete_pvc(pvc)
         if (claim_ref.get("namespace"), claim_ref.get("name"), claim_ref.get("uid")) == (
-            self._set.namespace,
+            self._statefulset.namespace,
             claim,
             None,
         ):
-            self._change(document, {"claimRef": {"uid": _NO_CLAIM}})
+            self._patch_volume(document, {"claimRef": {"uid": _NONEXISTENT_PVC_UID}})
         return ""
 
-    def _change(self, volume: Document, spec: Document) -> Document:
+    def _patch_volume(self, volume: Document, spec: Document) -> Document:
         """Patch a volume's spec. Raises ResourceConflict if the volume has changed since it was read."""
         precondition = {"resourceVersion": volume["metadata"]["resourceVersion"]}
-        return self._api.merge(f"{VOLUMES}/{volume['metadata']['name']}", {"metadata": precondition, "spec": spec})
+        return self._api.merge(f"{VOLUMES_PATH}/{volume['metadata']['name']}", {"metadata": precondition, "spec": spec})
 
     def _reserve(self, name: str, claim: str) -> tuple[Document, Document | None]:
         """Reserve a volume for a PVC. Return the volume and the PVC, or None for a PVC that does not exist.
@@ -84,11 +84,11 @@ class SetVolumes:
         The PVC is read after the volume, so that a binding established between the two reads is not undone.
         """
         try:
-            volume: Document = self._api.get(f"{VOLUMES}/{name}")
+            volume: Document = self._api.get(f"{VOLUMES_PATH}/{name}")
         except ResourceMissing as error:
-            raise _not_free(name, "the PersistentVolume no longer exists") from error
+            raise _volume_unavailable_error(name, "the PersistentVolume no longer exists") from error
         claim_ref = volume["spec"].get("claimRef") or {}
-        if (claim_ref.get("namespace"), claim_ref.get("name")) != (self._set.namespace, claim):
+        if (claim_ref.get("namespace"), claim_ref.get("name")) != (self._statefulset.namespace, claim):
             if claim_ref:
                 message = (
                     f"the PersistentVolume is now assigned to PVC {claim_ref['namespace']}/{claim_ref['name']}, so its "
@@ -96,22 +96,22 @@ class SetVolumes:
                 )
             else:
                 message = "the PersistentVolume is no longer reserved, so its data may have been modified"
-            raise _not_free(name, message)
-        pvc = self._set.find(_CLAIMS, claim)
+            raise _volume_unavailable_error(name, message)
+        pvc = self._statefulset.find(_PVCS, claim)
         if claim_ref.get("uid") and (pvc is None or not _belongs_to(volume, pvc)):
-            volume = self._change(volume, {"claimRef": {"uid": None, "resourceVersion": None}, **_RETAIN})
+            volume = self._patch_volume(volume, {"claimRef": {"uid": None, "resourceVersion": None}, **_RETAIN})
         return volume, pvc
 
-    def _delete(self, claim: Document) -> str:
+    def _delete_pvc(self, claim: Document) -> str:
         """Delete a PVC and the utility pods that use it, but retain its volume. Return a progress message."""
         name = claim["metadata"]["name"]
         pod_names = []
         if volume := claim["spec"].get("volumeName"):
             with suppress(ResourceMissing):
-                self._api.merge(f"{VOLUMES}/{volume}", {"spec": _RETAIN})
+                self._api.merge(f"{VOLUMES_PATH}/{volume}", {"spec": _RETAIN})
         with suppress(ResourceMissing):
-            self._api.delete(self._set.path_of(_CLAIMS, name), uid=claim["metadata"]["uid"])
-        for page in self._api.pages(self._set.path_of("pods")):
+            self._api.delete(self._statefulset.path_of(_PVCS, name), uid=claim["metadata"]["uid"])
+        for page in self._api.pages(self._statefulset.path_of("pods")):
             for pod in page["items"]:
                 metadata = pod["metadata"]
                 mounted = pod["spec"].get("volumes") or ()
@@ -119,26 +119,26 @@ class SetVolumes:
                 if name not in claims or not pod["spec"].get("nodeName"):
                     continue
                 pod_names.append(metadata["name"])
-                if KEEPER_OF in metadata.get("labels", {}) and not metadata.get("deletionTimestamp"):
+                if STATEFULSET_LABEL in metadata.get("labels", {}) and not metadata.get("deletionTimestamp"):
                     with suppress(ResourceMissing):
-                        self._api.delete(self._set.path_of("pods", metadata["name"]), uid=metadata["uid"])
+                        self._api.delete(self._statefulset.path_of("pods", metadata["name"]), uid=metadata["uid"])
 
         message = f"PVC {name} has not been deleted yet"
         if pod_names:
-            message += f" (in use by {for_count(len(pod_names), 'pod', 'pods')} {', '.join(pod_names)})"
+            message += f" (in use by {singular_or_plural(len(pod_names), 'pod', 'pods')} {', '.join(pod_names)})"
         return message
 
-    def _make_claim(self, name: str, volume: Document) -> None:
+    def _create_pvc(self, name: str, volume: Document) -> None:
         """Create a PVC for a volume from the StatefulSet's claim template.
 
         The storage class and size come from the volume, because the template may have changed.
         """
-        statefulset = self._set.statefulset()
+        statefulset = self._statefulset.statefulset()
         volume_spec = volume["spec"]
         if statefulset is None:
             raise NodeFault(
                 "the StatefulSet no longer exists",
-                subject=f"StatefulSet {self._set}",
+                subject=f"StatefulSet {self._statefulset}",
                 next_step="Recreate the StatefulSet, then resume the recovery.",
             )
         templates = statefulset.spec.get("volumeClaimTemplates") or ()
@@ -157,7 +157,7 @@ class SetVolumes:
         }
         metadata = {"name": name, "labels": labels, "annotations": template.get("annotations", {})}
         claim = {"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": metadata, "spec": spec}
-        self._api.create(self._set.path_of(_CLAIMS), claim)
+        self._api.create(self._statefulset.path_of(_PVCS), claim)
 
 
 def _belongs_to(volume: Document, claim: Document) -> bool:
@@ -167,7 +167,7 @@ def _belongs_to(volume: Document, claim: Document) -> bool:
     return bool(uid == claim["metadata"]["uid"] or (requests_volume and not uid))
 
 
-def _not_free(name: str, message: str) -> NodeFault:
+def _volume_unavailable_error(name: str, message: str) -> NodeFault:
     return NodeFault(
         message,
         subject=f"PersistentVolume {name}",

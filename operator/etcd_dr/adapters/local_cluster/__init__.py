@@ -27,19 +27,19 @@ from typing import Self
 from etcd_dr.adapters.connections import Endpoint
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
 from etcd_dr.adapters.member_probe import HttpConnection
-from etcd_dr.adapters.processes import FoundProcess, find_process, runs_etcd_on
+from etcd_dr.adapters.processes import ProcessHandle, etcd_data_dir_matcher, find_process
 from etcd_dr.adapters.programs import free_ports, log_tail, start_child
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.errors import EtcdError, MemberTimeout, MemberUnreachable
 from etcd_dr.hints import ShellCommand, hint
 
-_LOOK_EVERY_SECONDS = 0.05
-_KILL_SECONDS = 10.0
-_FORMING_ATTEMPTS = 3
+_POLL_INTERVAL_SECONDS = 0.05
+_KILL_TIMEOUT_SECONDS = 10.0
+_BOOTSTRAP_ATTEMPTS = 3
 
 
 @dataclass(frozen=True, slots=True)
-class MemberSettings:
+class LocalMemberSettings:
     """The startup settings of a local etcd member.
 
     `initial_cluster` maps the names of all members to their peer URLs. `flags` are appended to the command line, so
@@ -91,7 +91,7 @@ class MemberSettings:
         ]
 
 
-def hasty_flags(version: EtcdVersion) -> tuple[str, ...]:
+def ephemeral_member_flags(version: EtcdVersion) -> tuple[str, ...]:
     """Return etcd flags for a short-lived member: faster elections and, on etcd 3.5 or later, no fsync."""
     # These values are half of etcd's defaults, which is still reliable on a busy machine.
     elections = ("--heartbeat-interval=50", "--election-timeout=500")
@@ -107,7 +107,7 @@ class EtcdProcess:
 
     def __init__(
         self,
-        settings: MemberSettings,
+        settings: LocalMemberSettings,
         *,
         etcd: Path,
         log: Path,
@@ -136,9 +136,9 @@ class EtcdProcess:
     @property
     def pid(self) -> int | None:
         """The process ID, or None if the member is not running. A paused process counts as running."""
-        if self._is_ours_running:
+        if self._is_child_running:
             return self._process.pid if self._process is not None else None
-        with self._successor() as external_process:
+        with self._find_external_process() as external_process:
             return external_process.pid if external_process is not None else None
 
     @property
@@ -176,13 +176,13 @@ class EtcdProcess:
         deadline = time.monotonic() + deadline_seconds
         while not is_ready():
             if time.monotonic() >= deadline:
-                raise self._failed(
+                raise self._make_error(
                     MemberTimeout, f"member {self.name} did not become ready within {deadline_seconds:g} s"
                 )
-            self._wait_a_moment()
+            self._wait_poll_interval()
 
     @property
-    def ended_with(self) -> int | None:
+    def exit_status(self) -> int | None:
         """The exit status (negative for a signal), or None if the process is running or was never started."""
         return None if self._process is None else self._process.poll()
 
@@ -195,10 +195,10 @@ class EtcdProcess:
         if self._process is not None:
             self._process.kill()
             self._process.wait()
-        with self._successor() as external_process:
+        with self._find_external_process() as external_process:
             if external_process is not None:
                 external_process.send_signal(signal.SIGKILL)
-                external_process.wait(_KILL_SECONDS)
+                external_process.wait(_KILL_TIMEOUT_SECONDS)
 
     def wipe(self) -> None:
         """Kill the member and delete its data directory to simulate a disk failure."""
@@ -209,34 +209,34 @@ class EtcdProcess:
         """Return the last lines of the member's log, which includes earlier runs."""
         return log_tail(self.log, lines=lines)
 
-    def _wait_a_moment(self) -> None:
+    def _wait_poll_interval(self) -> None:
         """Sleep for one poll interval. Raises MemberUnreachable if the process exits or was never started."""
-        if not self._is_ours_running and self.is_running:
-            time.sleep(_LOOK_EVERY_SECONDS)
+        if not self._is_child_running and self.is_running:
+            time.sleep(_POLL_INTERVAL_SECONDS)
             return
         if self._process is None:
-            raise self._failed(MemberUnreachable, f"member {self.name} was never started")
+            raise self._make_error(MemberUnreachable, f"member {self.name} was never started")
         try:
-            status = self._process.wait(_LOOK_EVERY_SECONDS)
+            status = self._process.wait(_POLL_INTERVAL_SECONDS)
         except subprocess.TimeoutExpired:
             return
-        raise self._failed(MemberUnreachable, f"member {self.name} exited with status {status} before it was ready")
+        raise self._make_error(MemberUnreachable, f"member {self.name} exited with status {status} before it was ready")
 
     @property
-    def _is_ours_running(self) -> bool:
+    def _is_child_running(self) -> bool:
         return self._process is not None and self._process.poll() is None
 
     @contextlib.contextmanager
-    def _successor(self) -> Iterator[FoundProcess | None]:
+    def _find_external_process(self) -> Iterator[ProcessHandle | None]:
         """Yield the externally started etcd process that uses this member's data directory, or None."""
-        external_process = None if self._is_ours_running else find_process(runs_etcd_on(self.data_dir))
+        external_process = None if self._is_child_running else find_process(etcd_data_dir_matcher(self.data_dir))
         try:
             yield external_process
         finally:
             if external_process is not None:
                 external_process.close()
 
-    def _failed(self, error_type: type[EtcdError], message: str) -> EtcdError:
+    def _make_error(self, error_type: type[EtcdError], message: str) -> EtcdError:
         return error_type(
             message,
             subject=self.endpoint,
@@ -280,7 +280,7 @@ class LocalCluster:
 
     def __enter__(self) -> Self:
         try:
-            self.form()
+            self.bootstrap()
         except BaseException:
             self.kill()
             raise
@@ -299,13 +299,13 @@ class LocalCluster:
         """Return the member with the given name. Raises KeyError if it does not exist."""
         return {member.name: member for member in self.members}[name]
 
-    def form(self, *, deadline_seconds: float = 60.0) -> None:
+    def bootstrap(self, *, deadline_seconds: float = 60.0) -> None:
         """Bootstrap the cluster and wait until all members are healthy.
 
         If another process takes one of the selected ports, the bootstrap is retried with new ports. Raises
         MemberUnreachable or MemberTimeout if a member fails to start.
         """
-        for attempt in range(1, _FORMING_ATTEMPTS + 1):
+        for attempt in range(1, _BOOTSTRAP_ATTEMPTS + 1):
             self.members = self._new_members()
             try:
                 for member in self.members:
@@ -317,7 +317,7 @@ class LocalCluster:
                 for member in self.members:
                     member.wipe()
                     member.log.unlink(missing_ok=True)
-                if attempt == _FORMING_ATTEMPTS or not has_port_conflict:
+                if attempt == _BOOTSTRAP_ATTEMPTS or not has_port_conflict:
                     raise
             else:
                 return
@@ -327,7 +327,7 @@ class LocalCluster:
         for member in self.members:
             member.kill()
 
-    def describe_nodes(self, root: Path) -> Path:
+    def write_node_files(self, root: Path) -> Path:
         """Write `root/NAME/node.json` for each member, and return `root`.
 
         The local platform adapter uses these files to control the members. `kill` also stops the processes that it
@@ -341,12 +341,12 @@ class LocalCluster:
 
     def _new_members(self) -> list[EtcdProcess]:
         ports = iter(free_ports(2 * len(self._names)))
-        settings = [self._settings(name, next(ports), next(ports)) for name in self._names]
+        settings = [self._make_settings(name, next(ports), next(ports)) for name in self._names]
         initial_cluster = {member.name: member.peer_url for member in settings}
-        return [self._process(replace(member, initial_cluster=initial_cluster)) for member in settings]
+        return [self._make_process(replace(member, initial_cluster=initial_cluster)) for member in settings]
 
-    def _settings(self, name: str, client_port: int, peer_port: int) -> MemberSettings:
-        return MemberSettings(
+    def _make_settings(self, name: str, client_port: int, peer_port: int) -> LocalMemberSettings:
+        return LocalMemberSettings(
             name=name,
             data_dir=self.directory / f"{name}.etcd",
             client_port=client_port,
@@ -358,6 +358,6 @@ class LocalCluster:
             flags=self._flags,
         )
 
-    def _process(self, settings: MemberSettings) -> EtcdProcess:
+    def _make_process(self, settings: LocalMemberSettings) -> EtcdProcess:
         log = self.directory / f"{settings.name}.log"
         return EtcdProcess(settings, etcd=self.etcd, log=log, client_tls=self.client_tls)

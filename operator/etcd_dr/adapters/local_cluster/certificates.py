@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from etcd_dr.adapters.local_files import put_over
+from etcd_dr.adapters.local_files import write_atomically
 
 _LOOPBACK = ("127.0.0.1", "::1")
 
@@ -85,13 +85,13 @@ class LocalAuthority:
 
         files = TlsFiles(self.ca, self._directory / f"{name}.crt", self._directory / f"{name}.key")
         # Replace each file atomically, because etcd reloads the certificate for every connection.
-        put_over(
+        write_atomically(
             files.key,
             key.private_bytes(
                 serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption()
             ),
         )
-        put_over(files.certificate, certificate.public_bytes(serialization.Encoding.PEM))
+        write_atomically(files.certificate, certificate.public_bytes(serialization.Encoding.PEM))
         return files
 
     def _self_signed(self) -> x509.Certificate:

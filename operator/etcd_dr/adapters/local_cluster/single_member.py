@@ -21,14 +21,14 @@ from pathlib import Path
 import yaml
 
 from etcd_dr.adapters.etcd_programs import choose_program
-from etcd_dr.adapters.local_cluster import EtcdProcess, MemberSettings, hasty_flags
+from etcd_dr.adapters.local_cluster import EtcdProcess, LocalMemberSettings, ephemeral_member_flags
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
 from etcd_dr.adapters.programs import free_ports, start_child
-from etcd_dr.adapters.scratch import OTHER_SCRATCH_DIR
-from etcd_dr.domain.database import DATABASE
-from etcd_dr.domain.etcd_version import EtcdVersion, plain_environment
-from etcd_dr.domain.nodes.etcd import WrittenSettings
-from etcd_dr.domain.upgrades.rehearsal import Stand, rehearsed_start
+from etcd_dr.adapters.scratch import SCRATCH_FULL_HINT
+from etcd_dr.domain.database import MEMBER_DATABASE_PATH
+from etcd_dr.domain.etcd_version import EtcdVersion, without_etcd_variables
+from etcd_dr.domain.nodes.etcd import SettingsBySource
+from etcd_dr.domain.upgrades.rehearsal import RehearsalSandbox, build_start_settings
 from etcd_dr.errors import Cancelled, EtcdError, LocalStorageFull, MemberUnreachable, ToolFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, Clock
@@ -39,23 +39,23 @@ Connect = Callable[[str, TlsFiles], tuple[EtcdMember, EtcdAdmin]]
 """A function that creates the member and admin gRPC clients for an endpoint."""
 
 _PORT_ATTEMPTS = 3
-_PORT_IS_TAKEN = "address already in use"
-_ASKING_SECONDS = 2.0
-_VALID_FOR = timedelta(days=2)
+_PORT_IN_USE = "address already in use"
+_REQUEST_TIMEOUT_SECONDS = 2.0
+_CERTIFICATE_LIFETIME = timedelta(days=2)
 _HEADROOM_BYTES = 1 << 30
-_REFUSED = 125
-_NO_ROOM = re.compile("no space left on device|disk quota exceeded")
+_ISOLATION_FAILED_STATUS = 125
+_DISK_FULL = re.compile("no space left on device|disk quota exceeded")
 _SOCKET = "metrics:0"
 _METRICS = {
     "etcd_server_proposals_applied_total": "applied",
     "etcd_server_proposals_committed_total": "committed",
     "etcd_server_has_leader": "has_leader",
 }
-_ENDING_SECONDS = 20.0
+_STOP_TIMEOUT_SECONDS = 20.0
 
 
 @contextmanager
-def _beside(data_dir: Path, clock: Clock) -> Iterator[tuple[Path, LocalAuthority]]:
+def _runtime_directory(data_dir: Path, clock: Clock) -> Iterator[tuple[Path, LocalAuthority]]:
     """Yield a temporary directory next to `data_dir` for keys and logs, together with a temporary CA."""
     runtime_dir = data_dir.with_name(f"{data_dir.name}.run")
     now = clock.now()
@@ -63,13 +63,15 @@ def _beside(data_dir: Path, clock: Clock) -> Iterator[tuple[Path, LocalAuthority
     try:
         yield (
             runtime_dir,
-            LocalAuthority(runtime_dir / "pki", valid_from=now - timedelta(hours=1), valid_until=now + _VALID_FOR),
+            LocalAuthority(
+                runtime_dir / "pki", valid_from=now - timedelta(hours=1), valid_until=now + _CERTIFICATE_LIFETIME
+            ),
         )
     finally:
         shutil.rmtree(runtime_dir, ignore_errors=True)
 
 
-class ThrowawayMembers:
+class TemporaryMemberHost:
     """Runs a temporary etcd member on a restored data directory for a drill. Implements `MemberHost`.
 
     The member cannot reach the original cluster, because it has no peers, has a unique cluster token and listens only
@@ -84,34 +86,34 @@ class ThrowawayMembers:
         self._clock = clock
 
     def version_for(self, server: EtcdVersion | None) -> EtcdVersion:
-        return self._program(server).version
+        return self._select_program(server).version
 
     @contextmanager
     def run(
         self, data_dir: Path, *, name: str, server: EtcdVersion | None, cancellation: Cancellation, deadline: float
     ) -> Iterator[RunningMember]:
-        program = self._program(server)
-        with _beside(data_dir, self._clock) as (runtime_dir, authority):
+        program = self._select_program(server)
+        with _runtime_directory(data_dir, self._clock) as (runtime_dir, authority):
             client_tls = authority.issue("client", common_name="root", serves=False)
             tls = authority.issue("member")
 
             def make_process(attempt: int) -> EtcdProcess:
                 return EtcdProcess(
-                    _settings(program, data_dir, name=name, tls=tls),
+                    _make_settings(program, data_dir, name=name, tls=tls),
                     etcd=program.path,
                     log=runtime_dir / f"etcd-{attempt}.log",
                     client_tls=client_tls,
-                    environ=plain_environment(os.environ),
+                    environ=without_etcd_variables(os.environ),
                 )
 
-            with self._started(make_process, client_tls, cancellation=cancellation, deadline=deadline) as (
+            with self._start(make_process, client_tls, cancellation=cancellation, deadline=deadline) as (
                 member,
                 admin,
             ):
                 yield RunningMember(member, admin, program.version)
 
     @contextmanager
-    def _started(
+    def _start(
         self,
         make_process: Callable[[int], EtcdProcess],
         client_tls: TlsFiles,
@@ -129,25 +131,29 @@ class ThrowawayMembers:
                     if cancellation.is_cancelled:  # cancellation may have occurred before the process existed
                         process.kill()
                     try:
-                        process.wait_until(_serves(process, member), deadline_seconds=deadline)
+                        process.wait_until(_make_readiness_check(process, member), deadline_seconds=deadline)
                     except MemberUnreachable as error:
-                        has_port_conflict = _PORT_IS_TAKEN in process.log_tail()
+                        has_port_conflict = _PORT_IN_USE in process.log_tail()
                         if has_port_conflict and attempt < _PORT_ATTEMPTS:
                             continue
-                        raise _ended(process, error, cancellation, has_lost_a_port=has_port_conflict) from error
+                        raise _startup_error(
+                            process, error, cancellation, has_port_conflict=has_port_conflict
+                        ) from error
                     yield member, admin
                     return
             finally:
                 process.kill()
 
-    def _program(self, server: EtcdVersion | None) -> EtcdProgram:
-        return choose_program(self._programs.find("etcd"), server, name="etcd", places=self._programs.places)
+    def _select_program(self, server: EtcdVersion | None) -> EtcdProgram:
+        return choose_program(
+            self._programs.find("etcd"), server, name="etcd", search_locations=self._programs.search_locations
+        )
 
 
-def _settings(program: EtcdProgram, data_dir: Path, *, name: str, tls: TlsFiles) -> MemberSettings:
+def _make_settings(program: EtcdProgram, data_dir: Path, *, name: str, tls: TlsFiles) -> LocalMemberSettings:
     client_port, peer_port = free_ports(2)
-    quota = 2 * (data_dir / DATABASE).stat().st_size + _HEADROOM_BYTES
-    return MemberSettings(
+    quota = 2 * (data_dir / MEMBER_DATABASE_PATH).stat().st_size + _HEADROOM_BYTES
+    return LocalMemberSettings(
         name=name,
         data_dir=data_dir,
         client_port=client_port,
@@ -156,11 +162,11 @@ def _settings(program: EtcdProgram, data_dir: Path, *, name: str, tls: TlsFiles)
         peer_tls=tls,
         initial_cluster={name: f"https://127.0.0.1:{peer_port}"},  # ignored for an existing data directory
         cluster_token="throw-away",  # noqa: S106 - ignored for an existing data directory
-        flags=(f"--quota-backend-bytes={quota}", *hasty_flags(program.version)),
+        flags=(f"--quota-backend-bytes={quota}", *ephemeral_member_flags(program.version)),
     )
 
 
-def _serves(process: EtcdProcess, member: EtcdMember) -> Callable[[], bool]:
+def _make_readiness_check(process: EtcdProcess, member: EtcdMember) -> Callable[[], bool]:
     """Return a function that checks whether the member serves linearizable reads.
 
     The check opens a TCP connection first, because a gRPC call to a closed port is slower to fail.
@@ -168,9 +174,11 @@ def _serves(process: EtcdProcess, member: EtcdMember) -> Callable[[], bool]:
 
     def is_ready() -> bool:
         try:
-            with socket.create_connection(("127.0.0.1", process.settings.client_port), timeout=_ASKING_SECONDS):
+            with socket.create_connection(
+                ("127.0.0.1", process.settings.client_port), timeout=_REQUEST_TIMEOUT_SECONDS
+            ):
                 pass
-            member.read(linearizable=True, deadline=_ASKING_SECONDS)
+            member.read(linearizable=True, deadline=_REQUEST_TIMEOUT_SECONDS)
         except (OSError, EtcdError):
             return False
         return True
@@ -178,13 +186,13 @@ def _serves(process: EtcdProcess, member: EtcdMember) -> Callable[[], bool]:
     return is_ready
 
 
-def _ended(
-    process: EtcdProcess, error: MemberUnreachable, cancellation: Cancellation, *, has_lost_a_port: bool
+def _startup_error(
+    process: EtcdProcess, error: MemberUnreachable, cancellation: Cancellation, *, has_port_conflict: bool
 ) -> Exception:
     """Return the exception that explains why etcd exited before it became ready."""
     if cancellation.is_cancelled:
         return Cancelled(f"the operation was canceled ({cancellation.reason})")
-    if has_lost_a_port:
+    if has_port_conflict:
         return ToolFailed(
             f"cannot start etcd after {_PORT_ATTEMPTS} attempts: the selected ports on 127.0.0.1 were already in use",
             subject=str(process.etcd),
@@ -195,9 +203,9 @@ def _ended(
             ),
             context=error.context,
         )
-    if (process.ended_with or 0) < 0:
+    if (process.exit_status or 0) < 0:
         return ToolFailed(
-            f"etcd was killed by signal {-(process.ended_with or 0)} before it was ready",
+            f"etcd was killed by signal {-(process.exit_status or 0)} before it was ready",
             subject=str(process.etcd),
             next_step="If the machine ran out of memory, run the drill on a machine with more memory.",
             context=error.context,
@@ -214,7 +222,7 @@ def _ended(
 # CLONE_NEWUSER (sched.h), and SIOCSIFFLAGS with IFF_UP | IFF_RUNNING (sockios.h, if.h) to bring up `lo`. Setup can fail
 # even after unshare succeeds, for example under AppArmor or as root without capabilities. A dedicated exit status
 # distinguishes these failures from etcd's own.
-_ISOLATE = f"""\
+_ISOLATION_SCRIPT = f"""\
 import ctypes, fcntl, os, socket, struct, sys
 libc = ctypes.CDLL(None, use_errno=True)
 user = os.getuid()
@@ -231,12 +239,12 @@ try:
         fcntl.ioctl(any_socket, 0x8914, struct.pack("16sh14x", b"lo", 0x41))
 except OSError as error:
     print("no network namespace:", error.strerror, file=sys.stderr)
-    sys.exit({_REFUSED})
+    sys.exit({_ISOLATION_FAILED_STATUS})
 os.execv(sys.argv[1], sys.argv[1:])
 """
 
 
-class IsolatedEtcds:
+class NetworkNamespaceHost:
     """Runs etcd in a loopback-only network namespace for an upgrade rehearsal. Implements `IsolatedHost`.
 
     The child process creates the namespace before it executes etcd, and exits if that fails. Without root, this
@@ -248,33 +256,37 @@ class IsolatedEtcds:
         self._clock = clock
 
     @contextmanager
-    def run(self, program: Path, data_dir: Path, settings: WrittenSettings, *, forces: bool) -> Iterator[_IsolatedEtcd]:
+    def run(
+        self, program: Path, data_dir: Path, settings: SettingsBySource, *, force_new_cluster: bool
+    ) -> Iterator[_IsolatedEtcd]:
         # etcd runs in a different working directory.
         program = program.absolute()
         data_dir = data_dir.absolute()
-        with _beside(data_dir, self._clock) as (runtime_dir, authority):
+        with _runtime_directory(data_dir, self._clock) as (runtime_dir, authority):
             tls = authority.issue("member")
-            paths = Stand(str(data_dir), str(tls.ca), str(tls.certificate), str(tls.key), f"unix://{_SOCKET}")
+            paths = RehearsalSandbox(
+                str(data_dir), str(tls.ca), str(tls.certificate), str(tls.key), f"unix://{_SOCKET}"
+            )
             config = runtime_dir / "etcd.yaml"
-            start = rehearsed_start(settings, paths, config_path=str(config), forces=forces)
+            start = build_start_settings(settings, paths, config_path=str(config), force_new_cluster=force_new_cluster)
             if start.config is not None:
                 config.write_text(yaml.safe_dump(start.config))
-            command = [sys.executable, "-I", "-S", "-c", _ISOLATE, str(program), *start.arguments]
-            environment = {**plain_environment(os.environ), **start.environment}
+            command = [sys.executable, "-I", "-S", "-c", _ISOLATION_SCRIPT, str(program), *start.arguments]
+            environment = {**without_etcd_variables(os.environ), **start.environment}
             # etcd resolves the Unix socket path relative to its working directory.
             shell_command = ["/bin/sh", "-c", 'cd -- "$1" && shift && exec "$@"', "sh", str(runtime_dir), *command]
             process = start_child(shell_command, runtime_dir / "etcd.log", environment)
             try:
                 yield _IsolatedEtcd(process, runtime_dir, start.replaced)
             finally:
-                _end(process)
+                _stop_process(process)
 
 
-def _end(process: subprocess.Popen[bytes]) -> None:
+def _stop_process(process: subprocess.Popen[bytes]) -> None:
     """Stop etcd gracefully so that its database stays consistent, and kill it if that times out."""
     process.terminate()
     try:
-        process.wait(_ENDING_SECONDS)
+        process.wait(_STOP_TIMEOUT_SECONDS)
     except subprocess.TimeoutExpired:
         process.kill()
         process.wait()
@@ -286,18 +298,18 @@ class _IsolatedEtcd:
     def __init__(self, process: subprocess.Popen[bytes], directory: Path, replaced: Sequence[str]) -> None:
         self._process = process
         self._directory = directory
-        self.replaced = replaced
+        self.overridden_settings = replaced
 
     @property
-    def ended_with(self) -> int | None:
+    def exit_status(self) -> int | None:
         status = self._process.poll()
-        if status and any(_NO_ROOM.search(line) for line in self.log()):
+        if status and any(_DISK_FULL.search(line) for line in self.log()):
             raise LocalStorageFull(
                 "not enough disk space to run etcd on a copy of the member's data",
                 subject=str(self._directory.parent.parent),
-                next_step=OTHER_SCRATCH_DIR,
+                next_step=SCRATCH_FULL_HINT,
             )
-        if status == _REFUSED:
+        if status == _ISOLATION_FAILED_STATUS:
             raise ToolFailed(
                 f"cannot create a network namespace to isolate the test copy from the live members: {self.log()[-1]}",
                 subject="unshare",
@@ -313,7 +325,7 @@ class _IsolatedEtcd:
 
     def progress(self) -> StartProgress | None:
         try:
-            page = self._metrics()
+            page = self._fetch_metrics()
         except (OSError, http.client.HTTPException):
             return None
         metrics: dict[str, int] = {}
@@ -328,10 +340,10 @@ class _IsolatedEtcd:
             return None
         return StartProgress(metrics["applied"], metrics["committed"], bool(metrics.get("has_leader")), version)
 
-    def _metrics(self) -> str:
-        connection = http.client.HTTPConnection("localhost", timeout=_ASKING_SECONDS)
+    def _fetch_metrics(self) -> str:
+        connection = http.client.HTTPConnection("localhost", timeout=_REQUEST_TIMEOUT_SECONDS)
         with socket.socket(socket.AF_UNIX) as stream:
-            stream.settimeout(_ASKING_SECONDS)
+            stream.settimeout(_REQUEST_TIMEOUT_SECONDS)
             # Connect through /proc/self/fd, because a socket path is limited to 107 bytes (unix(7)).
             directory = os.open(self._directory, os.O_RDONLY | os.O_DIRECTORY)
             try:

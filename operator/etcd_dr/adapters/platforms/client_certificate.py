@@ -10,10 +10,10 @@ from pathlib import Path
 from cryptography import x509
 from cryptography.x509.oid import ExtendedKeyUsageOID
 
-from etcd_dr.adapters.connections import HeldFile
+from etcd_dr.adapters.connections import InMemoryFile
 from etcd_dr.adapters.platforms import scripts
-from etcd_dr.adapters.platforms.shell import Visit
-from etcd_dr.domain.nodes.discovery import ClientFiles
+from etcd_dr.adapters.platforms.shell import NodeSession
+from etcd_dr.domain.nodes.discovery import NodeClientFiles
 
 _MAX_FILE_BYTES = 1 << 20
 
@@ -27,24 +27,26 @@ class ClientTls:
     key: Path | None = None
 
 
-def read_client_tls(session: Visit, candidates: Sequence[ClientFiles], *, is_local: bool, now: datetime) -> ClientTls:
+def read_client_tls(
+    session: NodeSession, candidates: Sequence[NodeClientFiles], *, is_local: bool, now: datetime
+) -> ClientTls:
     """Return the CA bundle and the first usable client certificate.
 
     If every certificate has expired, the first one is returned so that the connection error reports the expiry. Only
     the selected certificate's key is read. Raises NodeError if the node cannot be queried.
     """
 
-    def read(path: str) -> HeldFile | None:
+    def read(path: str) -> InMemoryFile | None:
         if not path.startswith("/"):
             return None
         result = session.run(scripts.READ_HEAD, path, str(_MAX_FILE_BYTES))
-        if result.status == scripts.IS_ABSENT:
+        if result.status == scripts.EXIT_NOT_FOUND:
             return None
-        file = HeldFile(path if is_local else f"{session.node}:{path}")
+        file = InMemoryFile(path if is_local else f"{session.node}:{path}")
         file.body = result.output
         return file
 
-    def reference(file: HeldFile | None) -> Path | None:
+    def reference(file: InMemoryFile | None) -> Path | None:
         return Path(file) if is_local and file is not None else file
 
     cacert = read(candidates[0].cacert) if candidates else None

@@ -19,22 +19,22 @@ from typing import Any
 
 from etcd_dr.adapters.fetcher import BLOCK_BYTES, checksum
 from etcd_dr.adapters.platforms import scripts
-from etcd_dr.adapters.programs import Feed, Write
-from etcd_dr.domain.database import DATABASE
+from etcd_dr.adapters.programs import StdinFeed, Write
+from etcd_dr.domain.database import MEMBER_DATABASE_PATH
 
 _READ_BYTES = 1 << 20
-_BLOCKS_OF_A_PIECE = 64
+_MAX_BLOCKS_PER_CHUNK = 64
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
+class DatabaseDelta:
     """The blocks in which a restored database differs from its snapshot, and the database's hex SHA-256 digest."""
 
     blocks: Sequence[int]
     digest: str
 
 
-def archive_of(source: Path, delta: Difference | None = None) -> Feed:
+def archive_feed(source: Path, delta: DatabaseDelta | None = None) -> StdinFeed:
     """Return a callable that streams the directory as a tar archive, with the file digests at the end.
 
     If `delta` is given, the archive contains only the changed blocks of the database.
@@ -43,7 +43,7 @@ def archive_of(source: Path, delta: Difference | None = None) -> Feed:
     def write_archive(write: Write) -> None:
         # Avoid tarfile's stream mode ("w|"), which copies its buffer on every write.
         with tarfile.TarFile(
-            fileobj=_Sink(write), mode="w", format=tarfile.GNU_FORMAT, copybufsize=_READ_BYTES
+            fileobj=_TarOutput(write), mode="w", format=tarfile.GNU_FORMAT, copybufsize=_READ_BYTES
         ) as archive:
             digests = []
             sizes = []
@@ -55,27 +55,29 @@ def archive_of(source: Path, delta: Difference | None = None) -> Feed:
                 entry.mode = 0o700
                 archive.addfile(entry)
                 for name in sorted(files):
-                    if delta is not None and relative_dir / name == Path(DATABASE):
-                        for number, chunk in _pieces(source / DATABASE, delta.blocks):
-                            archive.addfile(_file_entry(f"{scripts.PIECE}{number}", len(chunk)), io.BytesIO(chunk))
-                        digests.append(f"{delta.digest}  ./{DATABASE}\n")
+                    if delta is not None and relative_dir / name == Path(MEMBER_DATABASE_PATH):
+                        for number, chunk in _read_chunks(source / MEMBER_DATABASE_PATH, delta.blocks):
+                            archive.addfile(
+                                _file_entry(f"{scripts.CHUNK_PREFIX}{number}", len(chunk)), io.BytesIO(chunk)
+                            )
+                        digests.append(f"{delta.digest}  ./{MEMBER_DATABASE_PATH}\n")
                         continue
                     with Path(directory, name).open("rb") as file:
                         size = os.fstat(file.fileno()).st_size
-                        content_size = _end_of_content(file, size) if name.endswith(".wal") else size
-                        reader = _Digesting(file)
+                        content_size = _size_without_padding(file, size) if name.endswith(".wal") else size
+                        reader = _HashingTarSource(file)
                         archive.addfile(_file_entry(str(relative_dir / name), content_size), reader)
                     digests.append(f"{reader.digest.hexdigest()}  ./{relative_dir / name}\n")
                     if content_size < size:
                         sizes.append(f"{size} ./{relative_dir / name}\n")
-            for name, lines in ((scripts.SIZES, sizes), (scripts.DIGESTS, digests)):
+            for name, lines in ((scripts.SIZES_FILE, sizes), (scripts.DIGESTS_FILE, digests)):
                 listing = "".join(lines).encode()
                 archive.addfile(_file_entry(name, len(listing)), io.BytesIO(listing))
 
     return write_archive
 
 
-def _pieces(path: Path, blocks: Sequence[int]) -> Iterator[tuple[int, bytes]]:
+def _read_chunks(path: Path, blocks: Sequence[int]) -> Iterator[tuple[int, bytes]]:
     """Yield the first block number and the contents of each run of adjacent blocks.
 
     Adjacent blocks are merged because the node starts a process for each chunk.
@@ -84,7 +86,7 @@ def _pieces(path: Path, blocks: Sequence[int]) -> Iterator[tuple[int, bytes]]:
     def chunk_key(indexed_block: tuple[int, int]) -> tuple[int, int]:
         index, number = indexed_block
         # The difference between block number and index is constant within a run of adjacent blocks.
-        return number - index, number // _BLOCKS_OF_A_PIECE
+        return number - index, number // _MAX_BLOCKS_PER_CHUNK
 
     runs = groupby(enumerate(blocks), key=chunk_key)
     with path.open("rb") as file:
@@ -105,7 +107,7 @@ def compute_checksums(path: Path) -> tuple[list[bytes], str]:
     return checksums, digest.hexdigest()
 
 
-def _end_of_content(file: io.BufferedReader, size: int) -> int:
+def _size_without_padding(file: io.BufferedReader, size: int) -> int:
     """Return the file's size without trailing all-zero blocks, and rewind the file."""
     end = size
     while end > 0:
@@ -125,7 +127,7 @@ def _file_entry(name: str, size: int) -> tarfile.TarInfo:
     return entry
 
 
-class _Digesting:
+class _HashingTarSource:
     """A file that is hashed as it is read."""
 
     def __init__(self, file: io.BufferedReader) -> None:
@@ -138,7 +140,7 @@ class _Digesting:
         return chunk
 
 
-class _Sink(io.RawIOBase):
+class _TarOutput(io.RawIOBase):
     """Adapts a write callback to the file interface that tarfile requires."""
 
     def __init__(self, write: Write) -> None:

@@ -20,19 +20,19 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from etcd_dr.adapters.fetcher import BLOCK_BYTES, CHECKSUMS, checksum
+from etcd_dr.adapters.fetcher import BLOCK_BYTES, CHECKSUMS_FILE_NAME, checksum
 from etcd_dr.adapters.platforms import scripts
-from etcd_dr.adapters.platforms.data_archive import Difference, archive_of, compute_checksums
+from etcd_dr.adapters.platforms.data_archive import DatabaseDelta, archive_feed, compute_checksums
 from etcd_dr.adapters.platforms.member_files import ShellMemberFiles
-from etcd_dr.adapters.platforms.scripts import IS_ABSENT
-from etcd_dr.adapters.platforms.shell import Visit
-from etcd_dr.adapters.programs import Completed, Feed, Write
-from etcd_dr.boltdb.peek import NothingWritten, peek
+from etcd_dr.adapters.platforms.scripts import EXIT_NOT_FOUND
+from etcd_dr.adapters.platforms.shell import NodeSession
+from etcd_dr.adapters.programs import ProgramResult, StdinFeed, Write
+from etcd_dr.boltdb.peek import EmptyDatabase, peek
 from etcd_dr.boltdb.single_pages import PeekFailed
-from etcd_dr.domain.database import DATABASE, DatabasePeek
-from etcd_dr.domain.health.faults import is_below_mount_point, what_is_damaged
-from etcd_dr.domain.nodes.etcd import DataState, Launch, MissingDisk
-from etcd_dr.domain.nodes.report import DiskRoom, NodeReport, PathStatus
+from etcd_dr.domain.database import MEMBER_DATABASE_PATH, DatabasePeek
+from etcd_dr.domain.health.faults import describe_data_damage, is_bare_mount_point
+from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, MissingDisk
+from etcd_dr.domain.nodes.report import DiskSpace, NodeReport, PathStatus
 from etcd_dr.domain.write_ahead_log import WalIdentity, WalUnreadable, has_wal_entries, read_wal_identity
 from etcd_dr.errors import FileUnreadable, NodeFault, NodeUnreachable
 
@@ -45,7 +45,7 @@ from etcd_dr.errors import FileUnreadable, NodeFault, NodeUnreachable
 # A WAL file that exceeds its preallocated size is full, so etcd has started the next file (wal/wal.go, SegmentSizeBytes
 # and cut). If that file is missing and the database was written later, the WAL is reported as unreadable. etcd would
 # start, but it would ignore all writes until the log regained its previous length.
-LOOK = """\
+INSPECT = """\
 d=$1 w=$2
 resolved() { readlink -f -- "$1" 2>/dev/null || printf '%s\\n' "$1"; }
 there() {
@@ -132,7 +132,7 @@ while read -r address _; do printf 'address6=%s\\n' "$address"; done 2>/dev/null
 # Files are compared by device and on-disk path, because a container sees the directory under a different path, and
 # another etcd may use the same path. The mount table is read in one pass, because reading it line by line skips entries
 # while pods start and stop.
-FIND_HELD = f"""\
+FIND_DELETED_OPEN_FILE = f"""\
 on_disk() {{
   cat -- "$1" | {{
     best= disk=
@@ -159,7 +159,7 @@ for entry in /proc/[0-9]*; do
     exit 0
   done
 done 2>/dev/null
-exit {IS_ABSENT}
+exit {EXIT_NOT_FOUND}
 """
 
 # Recreates etcd's deleted directories if RECREATE is not empty. Arguments: DATA_DIR WAL_DIR PROC_FD_PATH RECREATE.
@@ -173,14 +173,14 @@ owner=$(stat -c %u:%g -- "$process")
 for part in "$1" "$1/member" "$1/member/snap" "${{2:-$1/member/wal}}"; do
   if [ -n "$4" ] && [ ! -d "$part" ] && mkdir -- "$part"; then chown "$owner" "$part" || true; fi
 done
-if [ ! -d "$process/root${{held%/*}}" ]; then exit {IS_ABSENT}; fi
+if [ ! -d "$process/root${{held%/*}}" ]; then exit {EXIT_NOT_FOUND}; fi
 """
 
 
 _SPARE_BYTES = 16 << 20
 _PEEK_BLOCK_BYTES = 1024
-_LOOKS = 3
-_UNUSED = DatabasePeek(revision=1, consistent_index=None, term=None)
+_MAX_PEEK_ATTEMPTS = 3
+_UNUSED_DATABASE = DatabasePeek(revision=1, consistent_index=None, term=None)
 """The result for a database that contains neither keys nor the initial member list."""
 
 
@@ -191,18 +191,23 @@ class DataDirectory:
     previous directory to inherit the owner from.
     """
 
-    def __init__(self, visit: Visit, data_dir: str, wal_dir: str | None = None, *, owner: str = "") -> None:
-        self._visit = visit
+    def __init__(self, session: NodeSession, data_dir: str, wal_dir: str | None = None, *, owner: str = "") -> None:
+        self._session = session
         self._data_dir = data_dir
         self._wal_dir = wal_dir
         self._owner = owner
 
     @classmethod
-    def of(cls, launch: Launch, visit: Visit, *, owner: str = "") -> DataDirectory:
-        return cls(visit, launch.data_dir, launch.wal_dir, owner=owner)
+    def from_launch(cls, launch: LaunchConfig, session: NodeSession, *, owner: str = "") -> DataDirectory:
+        return cls(session, launch.data_dir, launch.wal_dir, owner=owner)
 
-    def look(
-        self, seen: NodeReport | None = None, *, is_running: bool, peeks: bool = True, is_hurried: bool = False
+    def inspect(
+        self,
+        report: NodeReport | None = None,
+        *,
+        is_running: bool,
+        reads_pages: bool = True,
+        is_best_effort: bool = False,
     ) -> NodeReport:
         """Return `report` with the state of the data directory added.
 
@@ -211,12 +216,12 @@ class DataDirectory:
 
         Raises NodeUnreachable or NodeDenied if the directory cannot be inspected.
         """
-        seen = seen or NodeReport(self._visit.node)
+        report = report or NodeReport(self._session.node)
         try:
-            output = self._run(LOOK).output.decode(errors="replace")
+            output = self._run(INSPECT).output.decode(errors="replace")
         except NodeFault as error:  # for example, a disk I/O error
             data = DataState(self._data_dir, exists=True, damage=f"cannot read the directory: {error.message}")
-            return replace(seen, data=data)
+            return replace(report, data=data)
 
         lines = [line.partition("=")[::2] for line in output.splitlines()]
         fields = dict(lines)
@@ -229,28 +234,28 @@ class DataDirectory:
         database_peek = None
         is_unused = False
         if has_wal:
-            identity, problem = wal_identity(fields.get("head", ""))
+            identity, problem = parse_wal_identity(fields.get("head", ""))
             if problem:
                 unreadable.append(f"cannot read the WAL file {fields['wal']}: {problem}")
-        if size is not None and (peeks or "unmounted" in fields):
-            path = f"{self._data_dir}/{DATABASE}"
+        if size is not None and (reads_pages or "unmounted" in fields):
+            path = f"{self._data_dir}/{MEMBER_DATABASE_PATH}"
             try:
-                session = self._visit.share(1 / 2) if is_hurried else self._visit
-                database_peek, problem = _peek(path, session, size=size, is_in_use=is_running)
+                session = self._session.with_time_fraction(1 / 2) if is_best_effort else self._session
+                database_peek, problem = _peek_database(path, session, size=size, is_in_use=is_running)
             except NodeUnreachable:
-                if not is_hurried:
+                if not is_best_effort:
                     raise
                 database_peek = None
                 problem = ""
             # The first WAL file of an unused member contains only the cluster and member IDs.
             has_entries = has_wal and (identity is None or has_wal_entries(bytes.fromhex(fields["head"])))
-            is_unused = database_peek == _UNUSED and not has_entries
+            is_unused = database_peek == _UNUSED_DATABASE and not has_entries
             if problem and not is_unused:
                 database_peek = None
                 if not is_running:
                     unreadable.append(f"cannot read the database: {problem}")
 
-        damage = what_is_damaged(has_wal=has_wal, has_database=size is not None, unreadable=unreadable)
+        damage = describe_data_damage(has_wal=has_wal, has_database=size is not None, unreadable=unreadable)
         modification_times = [int(value) for name, value in lines if name == "written" and value.isdigit()]
         # Some file systems and `stat` implementations do not report a creation time.
         creation_time = int(fields["begun"]) if fields.get("begun", "").isdigit() else 0
@@ -266,44 +271,46 @@ class DataDirectory:
             set_aside=tuple(value for name, value in lines if name == "aside"),
             written_at=datetime.fromtimestamp(max(modification_times), tz=UTC) if modification_times else None,
             is_unused=is_unused,
-            begun_at=datetime.fromtimestamp(creation_time, tz=UTC) if creation_time else None,
+            created_at=datetime.fromtimestamp(creation_time, tz=UTC) if creation_time else None,
         )
-        seen = replace(seen, addresses=frozenset(_addresses(lines)))
-        if "unmounted" in fields and is_below_mount_point(state):
-            return replace(seen, data=None, missing_disk=MissingDisk(fields["unmounted"], state.directory))
+        report = replace(report, addresses=frozenset(_parse_addresses(lines)))
+        if "unmounted" in fields and is_bare_mount_point(state):
+            return replace(report, data=None, missing_disk=MissingDisk(fields["unmounted"], state.directory))
         return replace(
-            seen,
+            report,
             data=state,
-            data_paths=tuple(path_status(value) for name, value in lines if name == "path"),
-            disk=_disk(fields.get("disk", "")),
-            fixed=fields.get("fixed", ""),
+            data_paths=tuple(parse_path_status(value) for name, value in lines if name == "path"),
+            disk=_parse_disk_space(fields.get("disk", "")),
+            blocking_mount_point=fields.get("fixed", ""),
         )
 
-    def look_at_deleted(self, data: DataState, *, keeps_alive: bool) -> DataState:
+    def inspect_deleted_files(self, data: DataState, *, keeps_alive: bool) -> DataState:
         """Return `data` updated with the deleted files that a running etcd still has open.
 
         If `keeps_alive` is true, the deleted directories are recreated so that etcd does not exit.
         """
         has_database = data.database_bytes is not None
         if not has_database:
-            open_file = self._find_held(self._data_dir, DATABASE)
+            open_file = self._find_deleted_open_file(self._data_dir, MEMBER_DATABASE_PATH)
         elif self._wal_dir:
-            open_file = self._find_held(self._wal_dir, "*.wal")
+            open_file = self._find_deleted_open_file(self._wal_dir, "*.wal")
         else:
-            open_file = self._find_held(self._data_dir, "member/wal/*.wal")
+            open_file = self._find_deleted_open_file(self._data_dir, "member/wal/*.wal")
         if open_file is None:
             return data
         path, size = open_file
         result = self._run(KEEP_ALIVE, path, "keep" if keeps_alive else "")
-        data = replace(data, is_held_open=True, ends_soon=result.status == scripts.IS_ABSENT)
+        data = replace(data, has_deleted_open_files=True, will_exit_soon=result.status == scripts.EXIT_NOT_FOUND)
         if has_database:
             return data
-        return replace(data, held_bytes=size, peek=_peek(path, self._visit, size=size, is_in_use=False)[0])
+        return replace(
+            data, deleted_database_bytes=size, peek=_peek_database(path, self._session, size=size, is_in_use=False)[0]
+        )
 
     def export(self, write: Write) -> None:
         """Stream a tar archive of the data and WAL directories, with paths relative to the file system root."""
-        if self._run(scripts.EXPORT, write=write).status == scripts.IS_ABSENT:
-            raise self._absent(self._data_dir)
+        if self._run(scripts.EXPORT, write=write).status == scripts.EXIT_NOT_FOUND:
+            raise self._missing_path_error(self._data_dir)
 
     def read_database(self, write: Write) -> None:
         """Stream the database file, then verify its digest against the file on the node.
@@ -316,17 +323,17 @@ class DataDirectory:
             digest.update(chunk)
             write(chunk)
 
-        path = f"{self._data_dir}/{DATABASE}"
-        result = self._visit.run(scripts.READ_WHOLE, path, write=hash_and_write)
-        if result.status == scripts.IS_ABSENT:
-            open_file = self._find_held(self._data_dir, DATABASE)
+        path = f"{self._data_dir}/{MEMBER_DATABASE_PATH}"
+        result = self._session.run(scripts.READ_FILE, path, write=hash_and_write)
+        if result.status == scripts.EXIT_NOT_FOUND:
+            open_file = self._find_deleted_open_file(self._data_dir, MEMBER_DATABASE_PATH)
             if open_file is None:
-                raise self._absent(path)
+                raise self._missing_path_error(path)
             path = open_file[0]
-            self._visit.run(scripts.READ_WHOLE, path, write=hash_and_write)
-        remote_digest = self._visit.output(scripts.DIGEST, path).decode().split(" ")[0]
+            self._session.run(scripts.READ_FILE, path, write=hash_and_write)
+        remote_digest = self._session.output(scripts.DIGEST, path).decode().split(" ")[0]
         if remote_digest.removeprefix("\\") != digest.hexdigest():
-            raise self._visit.fault(
+            raise self._session.fault(
                 "the database changed while it was being read, or was corrupted in transit",
                 next_step="Make sure that no etcd process is using this data directory, then run the same command "
                 "again.",
@@ -335,29 +342,29 @@ class DataDirectory:
 
     def files(self) -> ShellMemberFiles:
         wal = self._wal_dir or f"{self._data_dir}/member/wal"
-        return ShellMemberFiles(self._visit, f"{self._data_dir}/member/snap", wal)
+        return ShellMemberFiles(self._session, f"{self._data_dir}/member/snap", wal)
 
     def set_aside(self) -> str | None:
         """Move the member's data aside and return its new path, or None if there was nothing to move."""
-        return self._run(scripts.SET_ASIDE, self._visit.recovery_id).output.decode().strip() or None
+        return self._run(scripts.SET_ASIDE, self._session.recovery_id).output.decode().strip() or None
 
-    def put_back(self) -> bool:
+    def revert(self) -> bool:
         """Restore the directory to its state before this recovery, and return whether anything changed."""
-        return bool(self._run(scripts.PUT_BACK, self._visit.recovery_id).output.strip())
+        return bool(self._run(scripts.REVERT_DATA, self._session.recovery_id).output.strip())
 
-    def put(self, source: Path) -> None:
+    def install(self, source: Path) -> None:
         """Atomically install the local data directory `source` on the node."""
-        lines = self._prepare(scripts.PREPARE_PLACE, source)
+        lines = self._prepare(scripts.PREPARE_INSTALL, source)
         if not lines:
             return
-        self._check_room(source, free=_free_bytes(lines[0]))
-        arguments = (self._visit.recovery_id, self._owner, "700", secrets.token_hex(4))
-        if self._visit.shell.is_here:
-            self._run(scripts.COPY_HERE, *arguments, str(source.absolute()))
+        self._check_disk_space(source, free=_parse_free_bytes(lines[0]))
+        arguments = (self._session.recovery_id, self._owner, "700", secrets.token_hex(4))
+        if self._session.shell.can_copy_locally:
+            self._run(scripts.COPY_LOCAL, *arguments, str(source.absolute()))
         else:
-            self._run(scripts.RECEIVE, *arguments, feed=archive_of(source))
+            self._run(scripts.RECEIVE, *arguments, feed=archive_feed(source))
 
-    def put_fetched(self, source: Path, fetching: Callable[[str], AbstractContextManager[object]]) -> int | None:
+    def install_fetched(self, source: Path, fetching: Callable[[str], AbstractContextManager[object]]) -> int | None:
         """Install `source` by sending only its differences from a snapshot that the node downloads.
 
         `fetching` takes a directory on the node and returns a context manager. Entering it starts the download (see
@@ -372,36 +379,36 @@ class DataDirectory:
         download_dir = lines[0]
         is_downloaded = "whole" in lines
         with nullcontext() if is_downloaded else fetching(download_dir):
-            local_checksums, digest = compute_checksums(source / DATABASE)
+            local_checksums, digest = compute_checksums(source / MEMBER_DATABASE_PATH)
 
-        remote_checksums = self._visit.output(scripts.READ_WHOLE, f"{download_dir}/{CHECKSUMS}").split()
+        remote_checksums = self._session.output(scripts.READ_FILE, f"{download_dir}/{CHECKSUMS_FILE_NAME}").split()
         # The node pads the snapshot with zeros to the size of the database.
         remote_checksums += [checksum(bytes(BLOCK_BYTES))] * (len(local_checksums) - len(remote_checksums))
         blocks = [number for number, expected in enumerate(local_checksums) if expected != remote_checksums[number]]
 
-        sizes = (str((source / DATABASE).stat().st_size), str(BLOCK_BYTES))
-        arguments = (self._visit.recovery_id, self._owner, "700", secrets.token_hex(4), *sizes)
-        self._run(scripts.RECEIVE, *arguments, feed=archive_of(source, Difference(blocks, digest)))
+        sizes = (str((source / MEMBER_DATABASE_PATH).stat().st_size), str(BLOCK_BYTES))
+        arguments = (self._session.recovery_id, self._owner, "700", secrets.token_hex(4), *sizes)
+        self._run(scripts.RECEIVE, *arguments, feed=archive_feed(source, DatabaseDelta(blocks, digest)))
         return len(blocks) * BLOCK_BYTES
 
     def _prepare(self, script: str, source: Path) -> list[str]:
         """Run a preparation script and return its output lines, which are empty if the data is already installed."""
-        if not (source / DATABASE).is_file() or not any((source / "member" / "wal").glob("*.wal")):
+        if not (source / MEMBER_DATABASE_PATH).is_file() or not any((source / "member" / "wal").glob("*.wal")):
             raise FileUnreadable(
                 "the data directory is incomplete: the database or the WAL is missing", subject=str(source)
             )
-        prepared = self._run(script, self._visit.recovery_id)
-        if prepared.status == scripts.IN_THE_WAY:
-            raise self._visit.fault(
+        prepared = self._run(script, self._session.recovery_id)
+        if prepared.status == scripts.EXIT_CONFLICT:
+            raise self._session.fault(
                 f"cannot install the data because other etcd data already exists at {prepared.output.decode().strip()}",
                 next_step="Move the existing data aside first. Nothing was changed.",
             )
         return prepared.output.decode().splitlines()
 
-    def _check_room(self, source: Path, *, free: int | None) -> None:
+    def _check_disk_space(self, source: Path, *, free: int | None) -> None:
         needed = sum(path.stat().st_size for path in source.rglob("*") if path.is_file()) + _SPARE_BYTES
         if free is not None and free < needed:
-            raise self._visit.fault(
+            raise self._session.fault(
                 f"not enough disk space on the node: the data for {self._data_dir} requires {needed} bytes, but only "
                 f"{free} bytes are free",
                 next_step="Free disk space on the data directory's file system, then run the same command again. "
@@ -409,23 +416,25 @@ class DataDirectory:
                 context={"needed_bytes": needed, "free_bytes": free, "reason": "disk-full"},
             )
 
-    def _find_held(self, directory: str, pattern: str) -> tuple[str, int] | None:
+    def _find_deleted_open_file(self, directory: str, pattern: str) -> tuple[str, int] | None:
         """Return the /proc path and size of a deleted file that etcd still has open, or None if no file matches."""
-        result = self._visit.run(FIND_HELD, directory, pattern)
-        if result.status == scripts.IS_ABSENT:
+        result = self._session.run(FIND_DELETED_OPEN_FILE, directory, pattern)
+        if result.status == scripts.EXIT_NOT_FOUND:
             return None
         path, size = result.output.decode().splitlines()[:2]
         return path, int(size)
 
-    def _run(self, script: str, *arguments: str, write: Write | None = None, feed: Feed | None = None) -> Completed:
+    def _run(
+        self, script: str, *arguments: str, write: Write | None = None, feed: StdinFeed | None = None
+    ) -> ProgramResult:
         directories = (self._data_dir, self._wal_dir or "")
-        return self._visit.run(script, *directories, *arguments, write=write, feed=feed)
+        return self._session.run(script, *directories, *arguments, write=write, feed=feed)
 
-    def _absent(self, path: str) -> NodeFault:
-        return NodeFault("the path does not exist on the node", subject=f"{self._visit.node}:{path}")
+    def _missing_path_error(self, path: str) -> NodeFault:
+        return NodeFault("the path does not exist on the node", subject=f"{self._session.node}:{path}")
 
 
-def _peek(path: str, session: Visit, *, size: int, is_in_use: bool) -> tuple[DatabasePeek | None, str]:
+def _peek_database(path: str, session: NodeSession, *, size: int, is_in_use: bool) -> tuple[DatabasePeek | None, str]:
     """Read the database's metadata, and return it with an error message that is empty on success.
 
     A failed read is retried, because etcd may be modifying the file.
@@ -440,13 +449,13 @@ def _peek(path: str, session: Visit, *, size: int, is_in_use: bool) -> tuple[Dat
         return raw[offset - first * unit :][:count]
 
     if size == 0:
-        return _UNUSED, "the file is empty"
+        return _UNUSED_DATABASE, "the file is empty"
     problem = ""
-    for _ in range(_LOOKS):
+    for _ in range(_MAX_PEEK_ATTEMPTS):
         try:
             return peek(read_at, is_in_use=is_in_use), ""
-        except NothingWritten as error:
-            return _UNUSED, str(error)
+        except EmptyDatabase as error:
+            return _UNUSED_DATABASE, str(error)
         except PeekFailed as error:
             problem = str(error)
         except NodeFault as error:
@@ -458,7 +467,7 @@ def _peek(path: str, session: Visit, *, size: int, is_in_use: bool) -> tuple[Dat
     return None, problem
 
 
-def wal_identity(head: str) -> tuple[WalIdentity | None, str]:
+def parse_wal_identity(head: str) -> tuple[WalIdentity | None, str]:
     """Parse the cluster and member IDs from a hex-encoded WAL header.
 
     Returns the IDs and an empty string, or None and an error message.
@@ -469,7 +478,7 @@ def wal_identity(head: str) -> tuple[WalIdentity | None, str]:
         return None, str(error) if isinstance(error, WalUnreadable) else "the file header is unreadable"
 
 
-def _addresses(lines: Sequence[tuple[str, ...]]) -> Iterator[str]:
+def _parse_addresses(lines: Sequence[tuple[str, ...]]) -> Iterator[str]:
     """Yield the node's IP addresses. /proc/net/if_inet6 lists IPv6 addresses as 32 hex digits."""
     for name, value in lines:
         if name == "address":
@@ -478,19 +487,19 @@ def _addresses(lines: Sequence[tuple[str, ...]]) -> Iterator[str]:
             yield str(ipaddress.IPv6Address(bytes.fromhex(value)))
 
 
-def path_status(line: str) -> PathStatus:
+def parse_path_status(line: str) -> PathStatus:
     """Parse a line printed by `stat -c '%F|%u|%g|%a|%s|%n'`."""
     kind, owner, group, mode, size, path = line.split("|", 5)
     return PathStatus(path, kind, int(owner), int(group), int(mode, 8), int(size))
 
 
-def _disk(stat_output: str) -> DiskRoom | None:
+def _parse_disk_space(stat_output: str) -> DiskSpace | None:
     """Parse the output of `stat -f -c '%a %S %b %d %c %T'`, or return None if it is malformed."""
     words = stat_output.split(maxsplit=5)
     if len(words) != 6 or not all(word.isdigit() for word in words[:5]):
         return None
     available, block, blocks, free_inodes, inodes = map(int, words[:5])
-    return DiskRoom(
+    return DiskSpace(
         free_bytes=available * block,
         total_bytes=blocks * block,
         free_inodes=free_inodes if inodes else None,
@@ -499,7 +508,7 @@ def _disk(stat_output: str) -> DiskRoom | None:
     )
 
 
-def _free_bytes(stat_output: str) -> int | None:
+def _parse_free_bytes(stat_output: str) -> int | None:
     """Return the free bytes from the output of `stat -f -c '%a %S'`, or None if it is malformed."""
     parts = stat_output.split()
     return int(parts[0]) * int(parts[1]) if len(parts) == 2 and all(part.isdigit() for part in parts) else None

@@ -23,22 +23,22 @@ from etcd_dr import __version__
 from etcd_dr.adapters import fetcher
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.adapters.platforms.node import EtcdService, ShellNode
-from etcd_dr.adapters.platforms.shell import Shell, Visit
+from etcd_dr.adapters.platforms.shell import NodeSession, Shell
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.domain.nodes.statefulset import Document, container_status
-from etcd_dr.domain.text import one_line
+from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, KubernetesError, ResourceConflict, ResourceMissing
 from etcd_dr.ports.context import Pause
 from etcd_dr.ports.object_store import Download
 
 _CONTAINER = "fetch"
-_ORDER = "/run/etcd-dr-fetch"
-_KEPT_SECONDS = 300
-_LOOK_AGAIN_SECONDS = 0.5
-_SECONDS_FOR_A_POD = 20.0
-_SECONDS_TO_START = 120.0
+_REQUEST_DIR = "/run/etcd-dr-fetch"
+_JOB_TTL_SECONDS = 300
+_POLL_INTERVAL_SECONDS = 0.5
+_POD_CREATION_TIMEOUT_SECONDS = 20.0
+_POD_START_TIMEOUT_SECONDS = 120.0
 """The time allowed for the pod to start, including the image pull."""
-_ON_ITS_WAY = (None, "ContainerCreating", "PodInitializing")
+_STARTING_REASONS = (None, "ContainerCreating", "PodInitializing")
 
 
 class FetchingPod(ShellNode):
@@ -50,31 +50,31 @@ class FetchingPod(ShellNode):
     def __init__(
         self,
         shell: Shell,
-        serve: Callable[[Visit], EtcdService],
+        create_service: Callable[[NodeSession], EtcdService],
         *,
         pods: StatefulSetApi,
         section: PodsSection,
-        keeper: Callable[[], dict[str, Any]],
+        pod_template: Callable[[], dict[str, Any]],
         pause: Pause,
     ) -> None:
-        super().__init__(shell, serve)
-        self.fetches_from_bytes = section.job_from_bytes
+        super().__init__(shell, create_service)
+        self.min_fetch_bytes = section.job_from_bytes
         self._image = section.image
 
-        def create_job(session: Visit) -> FetchJob:
-            return FetchJob(pods, session, image=section.image or "", keeper=keeper, pause=pause)
+        def create_job(session: NodeSession) -> FetchJob:
+            return FetchJob(pods, session, image=section.image or "", pod_template=pod_template, pause=pause)
 
-        self._job = create_job
+        self._create_job = create_job
 
     def place_fetched(self, source: Path, download: Download, *, recovery_id: str, deadline: float) -> int | None:
         if not self._image:
             raise ConfigError(
                 "cannot run a download Job because pods.image is not set to the etcd-dr image", subject=self.name
             )
-        service = self._at(deadline, recovery_id)
-        job = self._job(service.visit)
+        service = self._open_service(deadline, recovery_id)
+        job = self._create_job(service.session)
         try:
-            sent_bytes = service.data().put_fetched(source, partial(job.fetching, download=download))
+            sent_bytes = service.data_directory().install_fetched(source, partial(job.fetching, download=download))
         except Cancelled:
             raise  # leave the Job running so that a resumed recovery can reuse it
         except EtcdDrError:
@@ -83,27 +83,33 @@ class FetchingPod(ShellNode):
         job.delete()
         return sent_bytes
 
-    def put_data_back(self, *, recovery_id: str, deadline: float) -> bool:
+    def revert_data(self, *, recovery_id: str, deadline: float) -> bool:
         if self._image:
-            self._job(Visit.begin(self._shell, deadline=deadline, recovery_id=recovery_id)).delete()
-        return super().put_data_back(recovery_id=recovery_id, deadline=deadline)
+            self._create_job(NodeSession.start(self._shell, deadline=deadline, recovery_id=recovery_id)).delete()
+        return super().revert_data(recovery_id=recovery_id, deadline=deadline)
 
 
 class FetchJob:
     """The Job that downloads the snapshot for one pod during a recovery."""
 
     def __init__(
-        self, pods: StatefulSetApi, visit: Visit, *, image: str, keeper: Callable[[], dict[str, Any]], pause: Pause
+        self,
+        pods: StatefulSetApi,
+        session: NodeSession,
+        *,
+        image: str,
+        pod_template: Callable[[], dict[str, Any]],
+        pause: Pause,
     ) -> None:
         self._pods = pods
-        self._visit = visit
+        self._session = session
         self._image = image
-        self._keeper = keeper
+        self._pod_template = pod_template
         self._pause = pause
-        suffix = hashlib.sha256(f"{visit.node}/{visit.recovery_id}".encode()).hexdigest()[:8]
+        suffix = hashlib.sha256(f"{session.node}/{session.recovery_id}".encode()).hexdigest()[:8]
         # The name is used as a label value, which is limited to 63 characters.
-        self.name = f"{visit.node[:40].rstrip('.-')}-fetch-{suffix}"
-        self._jobs = f"/apis/batch/v1/namespaces/{pods.namespace}/jobs"
+        self.name = f"{session.node[:40].rstrip('.-')}-fetch-{suffix}"
+        self._jobs_path = f"/apis/batch/v1/namespaces/{pods.namespace}/jobs"
 
     @contextmanager
     def fetching(self, directory: str, download: Download) -> Iterator[None]:
@@ -115,40 +121,40 @@ class FetchJob:
     def delete(self) -> None:
         """Delete the Job along with its pod and Secret, which the API would orphan by default. Ignore API errors."""
         with suppress(KubernetesError):  # the Job's deadline and TTL clean it up eventually
-            self._pods.api.delete(f"{self._jobs}/{self.name}?propagationPolicy=Background")
+            self._pods.api.delete(f"{self._jobs_path}/{self.name}?propagationPolicy=Background")
 
     def _start(self, directory: str, download: Download) -> Document:
         api = self._pods.api
         try:
-            job: Document | None = api.get(f"{self._jobs}/{self.name}")
+            job: Document | None = api.get(f"{self._jobs_path}/{self.name}")
         except ResourceMissing:
             job = None
         # A finished Job must be replaced, because this method is only called if the download is missing.
         if job is not None and {"failed", "succeeded"} & job.get("status", {}).keys():
             self.delete()
             job = None
-        job = job or api.create(self._jobs, self._manifest(directory))
+        job = job or api.create(self._jobs_path, self._build_manifest(directory))
         owner = {"apiVersion": "batch/v1", "kind": "Job", "name": self.name, "uid": job["metadata"]["uid"]}
         name = job["spec"]["template"]["spec"]["volumes"][-1]["secret"]["secretName"]
         secret = {
             "metadata": {"name": name, "labels": job["metadata"].get("labels", {}), "ownerReferences": [owner]},
-            "stringData": {"order.json": fetcher.order_of(download)},
+            "stringData": {"order.json": fetcher.serialize_order(download)},
         }
         with suppress(ResourceConflict):
             api.create(self._pods.path_of("secrets"), secret)
         return job
 
-    def _manifest(self, directory: str) -> Document:
-        template = self._keeper()
+    def _build_manifest(self, directory: str) -> Document:
+        template = self._pod_template()
         spec = template["spec"]
         labels = {"app.kubernetes.io/name": "etcd-dr-fetch"}
         [container] = spec["containers"]
         container |= {
             "name": _CONTAINER,
             "image": self._image,
-            "command": ["python3", "-m", fetcher.__name__, f"{_ORDER}/order.json", directory.replace("$", "$$")],
+            "command": ["python3", "-m", fetcher.__name__, f"{_REQUEST_DIR}/order.json", directory.replace("$", "$$")],
             "terminationMessagePolicy": "FallbackToLogsOnError",
-            "volumeMounts": [*container["volumeMounts"], {"name": "etcd-dr-fetch", "mountPath": _ORDER}],
+            "volumeMounts": [*container["volumeMounts"], {"name": "etcd-dr-fetch", "mountPath": _REQUEST_DIR}],
         }
         # Use a unique name, because the Secret of an earlier Job may still be awaiting deletion.
         request_volume = {"name": "etcd-dr-fetch", "secret": {"secretName": f"{self.name}-{secrets.token_hex(3)}"}}
@@ -158,8 +164,8 @@ class FetchJob:
             "metadata": {"name": self.name, "labels": labels},
             "spec": {
                 "backoffLimit": 0,
-                "activeDeadlineSeconds": int(self._visit.seconds_left) + 1,
-                "ttlSecondsAfterFinished": _KEPT_SECONDS,
+                "activeDeadlineSeconds": int(self._session.seconds_left) + 1,
+                "ttlSecondsAfterFinished": _JOB_TTL_SECONDS,
                 "template": template,
             },
         }
@@ -169,24 +175,24 @@ class FetchJob:
         started_at = time.monotonic()
         while True:
             pods = self._pods.api.get(self._pods.path_of("pods"), labelSelector=selector)["items"]
-            problem = why_failed(pods[0] if pods else None, seconds=time.monotonic() - started_at)
+            problem = check_job_pod(pods[0] if pods else None, seconds=time.monotonic() - started_at)
             if problem == "":
                 return
-            if problem is None and time.monotonic() >= self._visit.until:
+            if problem is None and time.monotonic() >= self._session.until:
                 problem = "the download did not finish in time"
             if problem is not None:
-                raise self._visit.fault(f"Job {self.name} (image {self._image}): {problem}")
-            self._pause(_LOOK_AGAIN_SECONDS)
+                raise self._session.fault(f"Job {self.name} (image {self._image}): {problem}")
+            self._pause(_POLL_INTERVAL_SECONDS)
 
 
-def why_failed(pod: Document | None, *, seconds: float) -> str | None:
+def check_job_pod(pod: Document | None, *, seconds: float) -> str | None:
     """Check the download pod after waiting for `seconds`.
 
     Returns an error message if it failed, an empty string if it succeeded, or None if it is still in progress.
     """
     if pod is None:
         problem = "the pod was deleted, or was rejected by a quota or policy (see `kubectl get events`)"
-        return problem if seconds > _SECONDS_FOR_A_POD else None
+        return problem if seconds > _POD_CREATION_TIMEOUT_SECONDS else None
     status = pod.get("status", {})
     state = container_status(pod, _CONTAINER).get("state", {})
     if terminated := state.get("terminated"):
@@ -194,17 +200,21 @@ def why_failed(pod: Document | None, *, seconds: float) -> str | None:
         if ("etcd_dr" in last_line and "No module named" in last_line) or terminated.get("reason") == "StartError":
             return (
                 "cannot download the snapshot because the image (control_plane.pods.image) does not contain etcd-dr "
-                f"{__version__} or later ({one_line(last_line)})"
+                f"{__version__} or later ({collapse_whitespace(last_line)})"
             )
-        return f"the pod failed: {one_line(last_line) or terminated.get('reason')}" if terminated["exitCode"] else ""
+        return (
+            f"the pod failed: {collapse_whitespace(last_line) or terminated.get('reason')}"
+            if terminated["exitCode"]
+            else ""
+        )
     if status.get("phase") == "Failed":
         return f"the pod failed: {status.get('message') or status.get('reason')}"
     unscheduled = [
         condition for condition in status.get("conditions", ()) if condition.get("reason") == "Unschedulable"
     ]
     waiting = next(iter(unscheduled), state.get("waiting", {}))
-    if waiting.get("reason") not in _ON_ITS_WAY:
-        return f"the pod cannot start: {waiting['reason']}: {one_line(waiting.get('message', ''))}"
-    if "running" not in state and seconds > _SECONDS_TO_START:
+    if waiting.get("reason") not in _STARTING_REASONS:
+        return f"the pod cannot start: {waiting['reason']}: {collapse_whitespace(waiting.get('message', ''))}"
+    if "running" not in state and seconds > _POD_START_TIMEOUT_SECONDS:
         return f"the pod did not start within {seconds:.0f} s"
     return None

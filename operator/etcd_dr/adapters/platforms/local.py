@@ -24,29 +24,29 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from etcd_dr.adapters.etcd_settings import READ_CONFIG, ConfigFile, EtcdSettings, hidden_by
-from etcd_dr.adapters.local_files import put_over
-from etcd_dr.adapters.platforms.examination import PRINT_VERSION, Probe, printed_version, with_setup
+from etcd_dr.adapters.etcd_settings import READ_CONFIG, EtcdConfigFile, EtcdSettings, wrapper_problem
+from etcd_dr.adapters.local_files import write_atomically
+from etcd_dr.adapters.platforms.inspection import PRINT_VERSION, NodeProbe, parse_version_output, with_setup
 from etcd_dr.adapters.platforms.node import EtcdService, NodeGroup, ShellNode
-from etcd_dr.adapters.platforms.shell import LOG_LINES, LocalShell, Shell, Visit
-from etcd_dr.adapters.processes import Matches, find_process, runs_etcd_with
+from etcd_dr.adapters.platforms.shell import LOG_LINES, LocalShell, NodeSession, Shell
+from etcd_dr.adapters.processes import CommandMatcher, etcd_flag_matcher, find_process
 from etcd_dr.adapters.programs import log_tail, start_detached
 from etcd_dr.config.connections import ControlPlaneSection
-from etcd_dr.domain.nodes.etcd import Launch, refuse_forced
+from etcd_dr.domain.nodes.etcd import LaunchConfig, raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 
-ProgramFile = tuple[str, int, int, int]
+ProgramFingerprint = tuple[str, int, int, int]
 """The path, inode, size and modification time of an executable, used to detect that it was replaced."""
 Starter = Callable[[Sequence[str], Path, Mapping[str, str]], subprocess.Popen[bytes]]
 """A callable that starts a command with exactly the given environment and appends its output to a log file."""
 
-_LOOK_EVERY_SECONDS = 0.05
-_TEXT_BYTES = 1 << 16
+_POLL_INTERVAL_SECONDS = 0.05
+_MAX_SCRIPT_BYTES = 1 << 16
 # Other variables could leak store credentials or, in the case of ETCD_* variables, change etcd's configuration.
-_INHERITED = ("PATH", "HOME", "TMPDIR")
+_INHERITED_VARIABLES = ("PATH", "HOME", "TMPDIR")
 
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup:
@@ -64,7 +64,7 @@ def open_local(
     """
     nodes = []
     for name in names or sorted(path.parent.name for path in root.glob("*/node.json")):
-        shell = LocalShell(name, place=f"local {root / name}", cancellation=cancellation)
+        shell = LocalShell(name, location=f"local {root / name}", cancellation=cancellation)
         nodes.append(local_node(root / name, shell=shell, cancellation=cancellation, start=start))
     return NodeGroup("local", nodes)
 
@@ -73,7 +73,7 @@ def local_node(
     directory: Path, *, shell: Shell, cancellation: Cancellation, start: Starter = start_detached
 ) -> ShellNode:
     """Return the node described by the `node.json` file in `directory`."""
-    versions: dict[ProgramFile, str] = {}
+    versions: dict[ProgramFingerprint, str] = {}
     return ShellNode(shell, lambda session: LocalProcessService(session, directory, cancellation, start, versions))
 
 
@@ -115,20 +115,20 @@ class NodeFile:
 
     def settings(self) -> tuple[EtcdSettings, dict[str, str]]:
         """Return etcd's settings and the contents of the files that define them, keyed by path."""
-        program = _read(self.etcd[0]) or b""
+        program = _read_head(self.etcd[0]) or b""
         settings = EtcdSettings(
             self.etcd[1:],
             {name: value for name, value in self.environment.items() if name.startswith("ETCD_")},
-            hidden=hidden_by(self.etcd[0], program if program.startswith(b"#!") else b""),
+            uncertainty=wrapper_problem(self.etcd[0], program if program.startswith(b"#!") else b""),
         )
         files = {str(self.path): self.text}
         if settings.config_file:
-            config = ConfigFile.told(settings.config_file, self.read_config(settings.config_file))
+            config = EtcdConfigFile.from_script_output(settings.config_file, self.read_config(settings.config_file))
             settings = replace(settings, config=config)
             files[config.path] = config.text
         return settings, files
 
-    def launch(self) -> Launch | None:
+    def launch(self) -> LaunchConfig | None:
         """Return etcd's startup configuration, or None if its data directory is unknown."""
         settings, files = self.settings()
         return settings.launch(files=files) if settings.knows_data_dir else None
@@ -137,8 +137,8 @@ class NodeFile:
         """Return the log path for a client process that etcd-dr started."""
         return self.log.with_name(f"{self.log.stem}-{name}.log")
 
-    def matches_etcd(self) -> Matches:
-        return runs_etcd_with(self.settings()[0].signature)
+    def etcd_matcher(self) -> CommandMatcher:
+        return etcd_flag_matcher(self.settings()[0].signature)
 
 
 class LocalProcessService(EtcdService):
@@ -146,169 +146,173 @@ class LocalProcessService(EtcdService):
 
     def __init__(
         self,
-        visit: Visit,
+        session: NodeSession,
         directory: Path,
         cancellation: Cancellation,
         start: Starter,
-        versions: dict[ProgramFile, str],
+        versions: dict[ProgramFingerprint, str],
     ) -> None:
-        super().__init__(visit)
+        super().__init__(session)
         self._directory = directory
         self._cancellation = cancellation
         self._start_program = start
         self._versions = versions
 
-    def read(self, probe: Probe) -> NodeReport:
-        _, report = probe.begin("")
+    def inspect(self, probe: NodeProbe) -> NodeReport:
+        _, report = probe.start_report("")
         try:
-            node = self._node()
+            node = self._read_node_file()
         except ConfigError as error:
             if not probe.is_for_doctor:
                 raise
-            return replace(report, why_unknown=str(error))
+            return replace(report, unknown_reason=str(error))
         report = replace(
             report,
-            is_running=_runs(node.matches_etcd()),
+            is_running=_is_running(node.etcd_matcher()),
             settings_file=str(node.path),
             log_file=str(node.log),
             log_tail=tuple(log_tail(node.log, lines=LOG_LINES).splitlines()),
-            writers={name: _runs(_exactly(command)) for name, command in node.writers.items()},
+            writers={name: _is_running(_command_matcher(command)) for name, command in node.writers.items()},
         )
         settings, _ = node.settings()
-        if not settings.hidden:
+        if not settings.uncertainty:
             report = replace(report, etcd_version=self._version(node.etcd[0], probe))
-        return probe.with_data(with_setup(report, settings, node.launch()), self.look_at_data)
+        return probe.with_data(with_setup(report, settings, node.launch()), self.inspect_data)
 
-    def runs(self) -> bool | None:
-        return _runs(self._node().matches_etcd())
+    def is_running(self) -> bool | None:
+        return _is_running(self._read_node_file().etcd_matcher())
 
-    def launch(self) -> tuple[Launch | None, str]:
-        return self._node().launch(), ""
+    def read_launch(self) -> tuple[LaunchConfig | None, str]:
+        return self._read_node_file().launch(), ""
 
     def fence_writers(self) -> tuple[str, ...]:
-        node = self._node()
-        running = [name for name, command in node.writers.items() if _runs(_exactly(command))]
-        previously_running = self._note("writers", running)
+        node = self._read_node_file()
+        running = [name for name, command in node.writers.items() if _is_running(_command_matcher(command))]
+        previously_running = self._record_once("writers", running)
         for name, command in node.writers.items():
-            self._end(_exactly(command), called=name)
+            self._stop_processes(_command_matcher(command), name=name)
         return tuple(previously_running)
 
     def lift_fence(self) -> tuple[str, ...]:
-        node = self._node()
-        names = tuple(reversed(_read_json(self._notes).get("writers", [])))
+        node = self._read_node_file()
+        names = tuple(reversed(_read_json(self._state_file).get("writers", [])))
         for name in names:
             command = node.writers.get(name)
-            if command is not None and not _runs(_exactly(command)):
-                self._begin(command, node.writer_log(name), node.environment, is_there=_exactly(command))
+            if command is not None and not _is_running(_command_matcher(command)):
+                self._start_process(command, node.writer_log(name), node.environment, matches=_command_matcher(command))
         return names
 
     def writer_log(self, name: str) -> tuple[str, ...]:
-        node = self._node()
+        node = self._read_node_file()
         return tuple(log_tail(node.writer_log(name), lines=LOG_LINES).splitlines()) if name in node.writers else ()
 
     def restart_kubelet(self) -> bool:
         return False
 
     def stop(self) -> bool:
-        matches = self._node().matches_etcd()
-        is_running = _runs(matches)
-        was_running = self._note("etcd_ran", is_running)
+        matches = self._read_node_file().etcd_matcher()
+        is_running = _is_running(matches)
+        was_running = self._record_once("etcd_ran", is_running)
         if is_running:
-            self._end(matches, called="etcd")
+            self._stop_processes(matches, name="etcd")
         return bool(was_running)
 
     def start(self, joins: Mapping[str, Sequence[str]] | None) -> None:
-        node = self._node()
-        matches = node.matches_etcd()
-        if _runs(matches):
+        node = self._read_node_file()
+        matches = node.etcd_matcher()
+        if _is_running(matches):
             return
-        refuse_forced(node.launch(), node=self.visit.node)
+        raise_if_forces_new_cluster(node.launch(), node=self.session.node)
         settings, _ = node.settings()
         if joins is not None:
             if settings.problem:
-                raise self.visit.fault(f"cannot configure etcd to join the cluster: {settings.problem}")
+                raise self.session.fault(f"cannot configure etcd to join the cluster: {settings.problem}")
             members = {name: list(urls) for name, urls in joins.items()}
-            _write_json(self._joining, {"recovery_id": self.visit.recovery_id, "members": members})
+            _write_json(self._join_file, {"recovery_id": self.session.recovery_id, "members": members})
         command = list(node.etcd)
         environment = dict(node.environment)
-        join_state = _read_json(self._joining)
+        join_state = _read_json(self._join_file)
         if join_state:
-            join_settings = settings.joining(join_state["members"])
+            join_settings = settings.join_settings(join_state["members"])
             command += join_settings.flags
             environment |= join_settings.environment
-        self._begin(command, node.log, environment, is_there=matches)
+        self._start_process(command, node.log, environment, matches=matches)
 
     def restore_launch(self) -> None:
-        if _read_json(self._joining).get("recovery_id") == self.visit.recovery_id:
-            self._joining.rename(self._directory / f"joined-{self.visit.recovery_id}.json")
+        if _read_json(self._join_file).get("recovery_id") == self.session.recovery_id:
+            self._join_file.rename(self._directory / f"joined-{self.session.recovery_id}.json")
 
     @property
-    def _joining(self) -> Path:
+    def _join_file(self) -> Path:
         return self._directory / "joining.json"
 
-    def _node(self) -> NodeFile:
-        return NodeFile.read(self._directory / "node.json", read_config=partial(self.visit.output, READ_CONFIG))
+    def _read_node_file(self) -> NodeFile:
+        return NodeFile.read(self._directory / "node.json", read_config=partial(self.session.output, READ_CONFIG))
 
     @property
-    def _notes(self) -> Path:
-        return self._directory / f"etcd-dr-{self.visit.recovery_id}.json"
+    def _state_file(self) -> Path:
+        return self._directory / f"etcd-dr-{self.session.recovery_id}.json"
 
-    def _note(self, name: str, value: Any) -> Any:
+    def _record_once(self, name: str, value: Any) -> Any:
         """Store `value` unless this recovery already recorded `name`, and return the stored value."""
-        state = _read_json(self._notes)
+        state = _read_json(self._state_file)
         if name not in state:
             state[name] = value
-            _write_json(self._notes, state)
+            _write_json(self._state_file, state)
         return state[name]
 
-    def _end(self, matches: Matches, *, called: str) -> None:
+    def _stop_processes(self, matches: CommandMatcher, *, name: str) -> None:
         while (process := find_process(matches)) is not None:
             with process:
-                is_gone = process.end(until=self.visit.until, check=lambda: raise_if_cancelled(self._cancellation))
+                is_gone = process.terminate(
+                    until=self.session.until, check=lambda: raise_if_cancelled(self._cancellation)
+                )
             if not is_gone:
-                raise self.visit.fault(f"{called} is still running after SIGKILL")
-            if time.monotonic() >= self.visit.until:
-                raise self.visit.fault(
-                    f"{called} keeps restarting after it is stopped",
+                raise self.session.fault(f"{name} is still running after SIGKILL")
+            if time.monotonic() >= self.session.until:
+                raise self.session.fault(
+                    f"{name} keeps restarting after it is stopped",
                     next_step="Find and stop whatever restarts the process, such as a systemd unit or a supervisor.",
                 )
 
-    def _begin(self, command: Sequence[str], log: Path, environment: Mapping[str, str], *, is_there: Matches) -> None:
-        inherited = {name: os.environ[name] for name in _INHERITED if name in os.environ}
+    def _start_process(
+        self, command: Sequence[str], log: Path, environment: Mapping[str, str], *, matches: CommandMatcher
+    ) -> None:
+        inherited = {name: os.environ[name] for name in _INHERITED_VARIABLES if name in os.environ}
         try:
             child = self._start_program(command, log, {**inherited, **environment})
         except OSError as error:
-            raise self.visit.fault(f"cannot start {command[0]}: {error}") from error
-        while not _runs(is_there):
+            raise self.session.fault(f"cannot start {command[0]}: {error}") from error
+        while not _is_running(matches):
             raise_if_cancelled(self._cancellation)
-            if child.poll() is not None or time.monotonic() >= self.visit.until:
-                raise self.visit.fault(
+            if child.poll() is not None or time.monotonic() >= self.session.until:
+                raise self.session.fault(
                     f"{Path(command[0]).name} exited immediately after it started",
                     next_step=hint("Check its log:", ShellCommand(f"tail {log}")),
                     context={"said": log_tail(log, lines=10)},
                 )
-            time.sleep(_LOOK_EVERY_SECONDS)
+            time.sleep(_POLL_INTERVAL_SECONDS)
 
-    def _version(self, program: str, probe: Probe) -> str | None:
+    def _version(self, program: str, probe: NodeProbe) -> str | None:
         """Return the program's version, cached until the executable changes because every inspection needs it."""
-        fingerprint = _file_of(program)
+        fingerprint = _fingerprint(program)
         if fingerprint is None or fingerprint not in self._versions:
-            version = printed_version(probe.output(PRINT_VERSION, program))
+            version = parse_version_output(probe.output(PRINT_VERSION, program))
             if version is None or fingerprint is None:
                 return version
             self._versions[fingerprint] = version
         return self._versions[fingerprint]
 
 
-def _read(path: str) -> bytes | None:
+def _read_head(path: str) -> bytes | None:
     try:
         with Path(path).open("rb") as file:
-            return file.read(_TEXT_BYTES)
+            return file.read(_MAX_SCRIPT_BYTES)
     except OSError:
         return None
 
 
-def _runs(matches: Matches) -> bool:
+def _is_running(matches: CommandMatcher) -> bool:
     process = find_process(matches)
     if process is None:
         return False
@@ -316,11 +320,11 @@ def _runs(matches: Matches) -> bool:
     return True
 
 
-def _exactly(command: Sequence[str]) -> Matches:
+def _command_matcher(command: Sequence[str]) -> CommandMatcher:
     return lambda command_line: tuple(command_line) == tuple(command)
 
 
-def _file_of(program: str) -> ProgramFile | None:
+def _fingerprint(program: str) -> ProgramFingerprint | None:
     """Return the executable's fingerprint, or None if its path is relative or inaccessible."""
     path = Path(program)
     try:
@@ -338,4 +342,4 @@ def _read_json(path: Path) -> dict[str, Any]:
 
 
 def _write_json(path: Path, value: Mapping[str, Any]) -> None:
-    put_over(path, json.dumps(value).encode())
+    write_atomically(path, json.dumps(value).encode())

@@ -16,11 +16,11 @@ from typing import Any
 
 import yaml
 
-from etcd_dr.adapters.etcd_settings import ConfigFile, EtcdSettings
-from etcd_dr.domain.nodes.etcd import ConfigFault, Launch, parse_flags
+from etcd_dr.adapters.etcd_settings import EtcdConfigFile, EtcdSettings
+from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig, parse_flags
 from etcd_dr.domain.nodes.probes import liveness_seconds
 from etcd_dr.domain.nodes.report import PodManifest
-from etcd_dr.domain.yaml_text import yaml_text
+from etcd_dr.domain.yaml_text import dump_yaml
 
 _VERSION = re.compile(r":v?(\d+\.\d+\.\d+)")
 
@@ -31,8 +31,8 @@ class ManifestUnreadable(ValueError):
     `config_fault` is set if the cause is an unusable --config-file.
     """
 
-    def __init__(self, why: str, *, config_fault: ConfigFault | None = None) -> None:
-        super().__init__(why)
+    def __init__(self, message: str, *, config_fault: ConfigFileFault | None = None) -> None:
+        super().__init__(message)
         self.config_fault = config_fault
 
 
@@ -43,7 +43,7 @@ class EtcdManifest:
     `signature` is the `NAME=VALUE` flag that identifies the etcd process. It uses container paths.
     """
 
-    launch: Launch
+    launch: LaunchConfig
     signature: str
     program: str
     container: str
@@ -62,19 +62,19 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
     settings = EtcdSettings(command[1:], _environment(container))
     files = {path: text.decode(errors="replace")}
     if settings.config_file:
-        config_path = _on_host(pod, container, settings.config_file)
-        config = ConfigFile.told(config_path, read_config(config_path))
+        config_path = _to_host_path(pod, container, settings.config_file)
+        config = EtcdConfigFile.from_script_output(config_path, read_config(config_path))
         settings = replace(settings, config=config)
         files[config_path] = config.text
     if not settings.knows_data_dir:
         raise ManifestUnreadable(
-            f"cannot determine the data directory: {settings.why_unknown}", config_fault=settings.config_fault
+            f"cannot determine the data directory: {settings.unknown_reason}", config_fault=settings.config_fault
         )
     container_launch = settings.launch()
     version_match = _VERSION.search(str(container.get("image", "")))
     launch = settings.launch(
-        data_dir=_on_host(pod, container, container_launch.data_dir),
-        wal_dir=_on_host(pod, container, container_launch.wal_dir) if container_launch.wal_dir else None,
+        data_dir=_to_host_path(pod, container, container_launch.data_dir),
+        wal_dir=_to_host_path(pod, container, container_launch.wal_dir) if container_launch.wal_dir else None,
         files=files,
     )
     return EtcdManifest(
@@ -92,27 +92,27 @@ def host_path(text: bytes, path: str) -> str:
     Raises ManifestUnreadable if the file is not on a hostPath volume.
     """
     pod = _load(text)
-    return _on_host(pod, _containers(pod)[0], path)
+    return _to_host_path(pod, _containers(pod)[0], path)
 
 
-def joining(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
+def manifest_for_join(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
     """Return a copy of the manifest that makes etcd join `members`. Raises ManifestUnreadable if that is impossible."""
     pod = deepcopy(_load(text))
     container = _etcd_container(pod)
     settings = EtcdSettings(_command(container)[1:], _environment(container))
     if settings.problem:
         raise ManifestUnreadable(settings.problem)
-    join_settings = settings.joining(members)
+    join_settings = settings.join_settings(members)
     # The new flags must come last to take precedence, and Kubernetes appends `args` to `command`.
     field = "args" if container.get("args") else "command"
     container[field] = [*container[field], *join_settings.flags]
     for entry in container.get("env") or []:
         if entry.get("name") in join_settings.environment:
             entry["value"] = join_settings.environment[entry["name"]]
-    return yaml_text(pod).encode()
+    return dump_yaml(pod).encode()
 
 
-def program_of(text: bytes) -> tuple[str, str]:
+def container_and_program(text: bytes) -> tuple[str, str]:
     """Return the name and program of the pod's first container. Raises ManifestUnreadable if they are unknown."""
     pod = _load(text)
     container = _containers(pod)[0]
@@ -126,7 +126,7 @@ def describe_pod(file: str, text: bytes) -> PodManifest:
         container = _containers(pod)[0]
     except ManifestUnreadable as error:
         return PodManifest(file, problem=str(error))
-    words = _words(container)
+    words = _command_and_args(container)
     metadata = pod.get("metadata")
     return PodManifest(
         file,
@@ -166,14 +166,14 @@ def _containers(pod: dict[str, Any]) -> list[dict[str, Any]]:
 
 def _etcd_container(pod: dict[str, Any]) -> dict[str, Any]:
     for container in _containers(pod):
-        words = _words(container)
+        words = _command_and_args(container)
         if container.get("name") == "etcd" or (words and PurePosixPath(words[0]).name == "etcd"):
             return container
     raise ManifestUnreadable("the pod manifest has no container named etcd")
 
 
 def _command(container: dict[str, Any]) -> list[str]:
-    words = _words(container)
+    words = _command_and_args(container)
     if not words:
         raise ManifestUnreadable("the pod manifest does not specify a command for the container")
     if PurePosixPath(words[0]).name in ("sh", "bash", "ash", "dash"):
@@ -181,7 +181,7 @@ def _command(container: dict[str, Any]) -> list[str]:
     return words
 
 
-def _words(container: dict[str, Any]) -> list[str]:
+def _command_and_args(container: dict[str, Any]) -> list[str]:
     return [str(word) for part in ("command", "args") for word in (container.get(part) or [])]
 
 
@@ -194,7 +194,7 @@ def _environment(container: dict[str, Any]) -> dict[str, str]:
     }
 
 
-def _on_host(pod: dict[str, Any], container: dict[str, Any], path: str) -> str:
+def _to_host_path(pod: dict[str, Any], container: dict[str, Any], path: str) -> str:
     """Translate a container path to a host path, using the most specific mount that contains it."""
     volumes = {
         volume.get("name"): volume.get("hostPath", {}).get("path")

@@ -18,7 +18,7 @@ from itertools import chain, repeat
 from typing import TypeVar
 
 from etcd_dr.adapters.platforms import scripts
-from etcd_dr.adapters.platforms.shell import Visit
+from etcd_dr.adapters.platforms.shell import NodeSession
 from etcd_dr.boltdb import single_pages
 from etcd_dr.boltdb.peek import peek_records
 from etcd_dr.boltdb.single_pages import PeekFailed, ReadAt
@@ -28,27 +28,33 @@ from etcd_dr.domain.members.member_records import (
     LOG,
     RAFT_SNAPSHOT,
     SNAPSHOT_NAME,
-    V2_MARKS,
+    V2_MARKERS,
     MemberRecords,
     RaftSnapshot,
-    SnapshotUnreadable,
+    RaftSnapshotUnreadable,
     V2Request,
-    files_behind,
     read_raft_snapshot,
     v2_requests,
+    wal_files_after,
 )
-from etcd_dr.domain.write_ahead_log import HEAD_BYTES, WalUnreadable, read_log_file, read_wal_identity, written_part
+from etcd_dr.domain.write_ahead_log import (
+    WAL_HEAD_BYTES,
+    WalUnreadable,
+    parse_wal_file,
+    read_wal_identity,
+    read_written_wal,
+)
 from etcd_dr.errors import Cancelled, EtcdDrError, NodeFault
 from etcd_dr.ports.control_plane import MemberFiles
 
-_LARGEST_SNAPSHOT_BYTES = 32 << 20
-_LARGEST_REQUEST_BYTES = 256 << 10
+_MAX_SNAPSHOT_BYTES = 32 << 20
+_MAX_REQUEST_BYTES = 256 << 10
 """The expected maximum size of a v2 request. If a request is larger, its entire WAL file is read."""
-_MOST_REQUESTS = 5
-_MOST_LOOKS = 12
+_MAX_REQUESTS = 5
+_MAX_PEEK_ATTEMPTS = 12
 T = TypeVar("T")
 _BLOCK_BYTES = 1024
-_PIECE_BLOCKS = (16, 240, 1024)
+_CHUNK_BLOCKS = (16, 240, 1024)
 """The sizes of successive WAL reads, in 64 KiB blocks. The last size repeats.
 
 Reads start small because the newest file may be mostly empty.
@@ -63,7 +69,7 @@ for file in "$2"/*.wal; do if [ -f "$file" ]; then printf 'wal %s\\n' "${file##*
 # Arguments: MARKERS (one per line) FILE...
 #
 # Without `-z`, grep would treat the zero-filled remainder of a WAL file as a single 64 MB line.
-_FIND = """\
+_FIND_MARKERS = """\
 marks=$1
 shift
 found=$(grep -l -a -z -F -e "$marks" -- "$@") || [ $? = 1 ]
@@ -80,8 +86,8 @@ dd if="$1" bs=1024 skip="$2" count="$3" 2>/dev/null
 if [ "$2" != 0 ]; then dd if="$1" bs=1024 count="$4" 2>/dev/null; fi
 """
 # Arguments: FILE FIRST_BLOCK BLOCK_COUNT.
-_READ_PIECE = f"""\
-if [ ! -e "$1" ]; then exit {scripts.IS_ABSENT}; fi
+_READ_CHUNK = f"""\
+if [ ! -e "$1" ]; then exit {scripts.EXIT_NOT_FOUND}; fi
 dd if="$1" bs=65536 skip="$2" count="$3" 2>/dev/null
 """
 
@@ -93,10 +99,10 @@ def read_member_records(files: MemberFiles, *, member_id: int | None, reads_log:
     """
     errors: dict[str, str] = {}
     if member_id is None and files.logs:
-        head = partial(files.read, min(files.logs), limit_bytes=HEAD_BYTES)
-        member_id = _tried(lambda: read_wal_identity(head()).member_id, LOG, {})
-    database = _tried(files.database, DATABASE, errors)
-    snapshot = _tried(lambda: _newest_snapshot(files), RAFT_SNAPSHOT, errors)
+        head = partial(files.read, min(files.logs), limit_bytes=WAL_HEAD_BYTES)
+        member_id = _try_read(lambda: read_wal_identity(head()).member_id, LOG, {})
+    database = _try_read(files.database, DATABASE, errors)
+    snapshot = _try_read(lambda: _newest_snapshot(files), RAFT_SNAPSHOT, errors)
     requests: tuple[V2Request, ...] | None = None
     if not reads_log:
         errors[LOG] = "the WAL was not read (not required for this check)"
@@ -105,18 +111,20 @@ def read_member_records(files: MemberFiles, *, member_id: int | None, reads_log:
     elif RAFT_SNAPSHOT in errors:
         errors[LOG] = "cannot read the WAL because the raft snapshot is unreadable"
     else:
-        requests = _tried(lambda: _requests(files, behind=snapshot.index if snapshot else 0), LOG, errors)
+        requests = _try_read(
+            lambda: _find_v2_requests(files, after_index=snapshot.index if snapshot else 0), LOG, errors
+        )
     return MemberRecords(member_id, database, snapshot, requests or (), errors)
 
 
-def _tried(read: Callable[[], T], source: str, errors: dict[str, str]) -> T | None:
+def _try_read(read: Callable[[], T], source: str, errors: dict[str, str]) -> T | None:
     try:
         return read()
     except Cancelled:
         raise
     except EtcdDrError as error:
         errors[source] = error.message
-    except (PeekFailed, SnapshotUnreadable, WalUnreadable) as error:
+    except (PeekFailed, RaftSnapshotUnreadable, WalUnreadable) as error:
         errors[source] = str(error)
     return None
 
@@ -127,52 +135,52 @@ def _newest_snapshot(files: MemberFiles) -> RaftSnapshot | None:
     This matches etcd's behavior (snap/snapshotter.go, loadMatching). Raises SnapshotUnreadable if all snapshots are
     unreadable.
     """
-    failure: SnapshotUnreadable | None = None
+    failure: RaftSnapshotUnreadable | None = None
     for name in sorted(filter(SNAPSHOT_NAME.fullmatch, files.snapshots), reverse=True):
         try:
-            return read_raft_snapshot(files.read(name, limit_bytes=_LARGEST_SNAPSHOT_BYTES))
-        except SnapshotUnreadable as error:
+            return read_raft_snapshot(files.read(name, limit_bytes=_MAX_SNAPSHOT_BYTES))
+        except RaftSnapshotUnreadable as error:
             failure = failure or error
     if failure is not None:
         raise failure
     return None
 
 
-def _requests(files: MemberFiles, *, behind: int) -> tuple[V2Request, ...]:
+def _find_v2_requests(files: MemberFiles, *, after_index: int) -> tuple[V2Request, ...]:
     """Return a sample of the v2 requests in the WAL, with user writes before `QGET` health probes.
 
     Files are searched from newest to oldest, until one contains a request that etcd did not generate itself.
     """
     requests: list[V2Request] = []
-    marker_offsets = files.with_marks(files_behind(files.logs, behind))
+    marker_offsets = files.find_v2_markers(wal_files_after(files.logs, after_index))
     for name, last_marker_offset in reversed(list(marker_offsets.items())):
-        requests = [*_requests_up_to(last_marker_offset, files, name, behind=behind), *requests]
-        if not all(request.is_own for request in requests):
+        requests = [*_read_v2_requests(last_marker_offset, files, name, after_index=after_index), *requests]
+        if not all(request.is_internal for request in requests):
             break
-    return tuple(sorted(requests, key=lambda request: (request.is_own, request.method == "QGET"))[:_MOST_REQUESTS])
+    return tuple(sorted(requests, key=lambda request: (request.is_internal, request.method == "QGET"))[:_MAX_REQUESTS])
 
 
-def _requests_up_to(
-    last_marker_offset: int | None, files: MemberFiles, name: str, *, behind: int
+def _read_v2_requests(
+    last_marker_offset: int | None, files: MemberFiles, name: str, *, after_index: int
 ) -> Iterator[V2Request]:
     """Return the v2 requests in a WAL file, reading only slightly past the last marker if possible.
 
     etcd 3.5 writes one v2 request at each start, which may be followed by 60 MB of other entries.
     """
     if last_marker_offset is not None:
-        raw = files.read(name, limit_bytes=last_marker_offset + _LARGEST_REQUEST_BYTES)
-        log = read_log_file(raw)
+        raw = files.read(name, limit_bytes=last_marker_offset + _MAX_REQUEST_BYTES)
+        log = parse_wal_file(raw)
         if max((end for _, _, end in log.entries), default=0) > last_marker_offset:
-            return v2_requests(raw, log, behind=behind)
+            return v2_requests(raw, log, after_index=after_index)
     raw = files.read(name)
-    return v2_requests(raw, read_log_file(raw), behind=behind)
+    return v2_requests(raw, parse_wal_file(raw), after_index=after_index)
 
 
-def peek_beside(read_at: ReadAt) -> DatabasePeek:
+def peek_live_database(read_at: ReadAt) -> DatabasePeek:
     """Read the metadata of a database that etcd may be modifying. Raises PeekFailed if no read is consistent."""
     previous: DatabasePeek | None = None
     problem = PeekFailed("etcd is modifying the database too quickly for a consistent read")
-    for _ in range(_MOST_LOOKS):
+    for _ in range(_MAX_PEEK_ATTEMPTS):
         try:
             current, is_consistent = peek_records(read_at)
         except PeekFailed as error:
@@ -190,11 +198,11 @@ class ShellMemberFiles:
     The constructor raises NodeError if the directories cannot be listed.
     """
 
-    def __init__(self, visit: Visit, snap_dir: str, wal_dir: str) -> None:
-        self._visit = visit
+    def __init__(self, session: NodeSession, snap_dir: str, wal_dir: str) -> None:
+        self._session = session
         self._snap_dir = snap_dir
         self._wal_dir = wal_dir
-        listing = [line.partition(" ")[::2] for line in visit.output(_LIST, snap_dir, wal_dir).decode().splitlines()]
+        listing = [line.partition(" ")[::2] for line in session.output(_LIST, snap_dir, wal_dir).decode().splitlines()]
         self.snapshots: Sequence[str] = [name for kind, name in listing if kind == "snap"]
         self.logs: Sequence[str] = [name for kind, name in listing if kind == "wal"]
 
@@ -210,25 +218,27 @@ class ShellMemberFiles:
                 return head[:count]
             first = offset // _BLOCK_BYTES
             last = -(-(offset + count) // _BLOCK_BYTES)
-            output = self._visit.output(
+            output = self._session.output(
                 _READ_PAGE, database, str(first), str(last - first), str(single_pages.HEAD_BYTES // _BLOCK_BYTES)
             )
             size = (last - first) * _BLOCK_BYTES
             head = output[size:]
             return output[offset - first * _BLOCK_BYTES : size][:count]
 
-        return peek_beside(read_at)
+        return peek_live_database(read_at)
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
         if limit_bytes is not None:
             return self._read(scripts.READ_HEAD, name, str(limit_bytes))
-        return written_part(self._pieces(name)) if name.endswith(".wal") else self._read(scripts.READ_WHOLE, name)
+        return (
+            read_written_wal(self._read_chunks(name)) if name.endswith(".wal") else self._read(scripts.READ_FILE, name)
+        )
 
-    def with_marks(self, names: Sequence[str]) -> Mapping[str, int | None]:
+    def find_v2_markers(self, names: Sequence[str]) -> Mapping[str, int | None]:
         if not names:
             return {}
-        marks = b"\n".join(V2_MARKS).decode("ascii")
-        lines = self._visit.output(_FIND, marks, *map(self._path, names)).decode().splitlines()
+        marks = b"\n".join(V2_MARKERS).decode("ascii")
+        lines = self._session.output(_FIND_MARKERS, marks, *map(self._path, names)).decode().splitlines()
 
         offsets_by_path = {}
         for line in lines:
@@ -236,21 +246,21 @@ class ShellMemberFiles:
             offsets_by_path[path] = int(offset) if offset.isdigit() else None
         return {name: offsets_by_path[path] for name in names if (path := self._path(name)) in offsets_by_path}
 
-    def _pieces(self, name: str) -> Iterator[bytes]:
+    def _read_chunks(self, name: str) -> Iterator[bytes]:
         first = 0
-        for count in chain(_PIECE_BLOCKS, repeat(_PIECE_BLOCKS[-1])):
-            chunk = self._read(_READ_PIECE, name, str(first), str(count))
+        for count in chain(_CHUNK_BLOCKS, repeat(_CHUNK_BLOCKS[-1])):
+            chunk = self._read(_READ_CHUNK, name, str(first), str(count))
             yield chunk
             if len(chunk) < count << 16:
                 return
             first += count
 
     def _read(self, script: str, name: str, *arguments: str) -> bytes:
-        result = self._visit.run(script, self._path(name), *arguments)
-        if result.status == scripts.IS_ABSENT:
+        result = self._session.run(script, self._path(name), *arguments)
+        if result.status == scripts.EXIT_NOT_FOUND:
             raise NodeFault(
                 "etcd deleted the file before it could be read",
-                subject=f"{self._visit.node}:{name}",
+                subject=f"{self._session.node}:{name}",
                 next_step="etcd routinely deletes old files. Try again.",
             )
         return result.output

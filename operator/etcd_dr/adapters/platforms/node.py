@@ -15,15 +15,15 @@ from pathlib import Path, PurePosixPath
 from etcd_dr.adapters.etcd_settings import config_to_join
 from etcd_dr.adapters.platforms import scripts
 from etcd_dr.adapters.platforms.data_directory import DataDirectory
-from etcd_dr.adapters.platforms.examination import Probe
+from etcd_dr.adapters.platforms.inspection import NodeProbe
 from etcd_dr.adapters.platforms.member_files import ShellMemberFiles, read_member_records
-from etcd_dr.adapters.platforms.shell import Shell, Visit
+from etcd_dr.adapters.platforms.shell import NodeSession, Shell
 from etcd_dr.adapters.platforms.this_host import open_shell
 from etcd_dr.adapters.programs import Write
 from etcd_dr.config.connections import ControlPlaneSection
 from etcd_dr.domain.health.log_causes import has_served
 from etcd_dr.domain.members.member_records import FILES, MemberRecords
-from etcd_dr.domain.nodes.etcd import DataState, Launch
+from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.errors import NodeError, NodeFault, UsageError
 from etcd_dr.hints import ShellCommand, hint
@@ -39,22 +39,22 @@ class EtcdService(ABC):
     Methods follow the contracts of the corresponding methods of `ports.control_plane.Node`.
     """
 
-    def __init__(self, visit: Visit) -> None:
-        self.visit = visit
+    def __init__(self, session: NodeSession) -> None:
+        self.session = session
 
     @abstractmethod
-    def read(self, probe: Probe) -> NodeReport:
+    def inspect(self, probe: NodeProbe) -> NodeReport:
         """Inspect the node and return a report.
 
         Raises NodeError or ConfigError on failure, unless the probe is for the `doctor` command.
         """
 
     @abstractmethod
-    def runs(self) -> bool | None:
+    def is_running(self) -> bool | None:
         """Return whether etcd is running, or None if that cannot be determined."""
 
     @abstractmethod
-    def launch(self) -> tuple[Launch | None, str]:
+    def read_launch(self) -> tuple[LaunchConfig | None, str]:
         """Return etcd's startup configuration and data owner (`user:group`), even if a recovery has stopped etcd."""
 
     @abstractmethod
@@ -72,9 +72,9 @@ class EtcdService(ABC):
 
     def restart_kubelet(self) -> bool:
         """Restart the kubelet. Return False without starting it if it is missing or was stopped manually."""
-        result = self.visit.wait(scripts.RESTART_UNIT, KUBELET)
-        if result.status == scripts.STILL_RUNS:
-            raise self.visit.fault(
+        result = self.session.run_polling(scripts.RESTART_UNIT, KUBELET)
+        if result.status == scripts.EXIT_STILL_RUNNING:
+            raise self.session.fault(
                 "timed out waiting for the kubelet to restart",
                 next_step=hint(
                     "systemd is still restarting the kubelet. To find the cause of the delay, run on the node:",
@@ -82,7 +82,7 @@ class EtcdService(ABC):
                     ShellCommand("journalctl -u kubelet -n 50"),
                 ),
             )
-        return result.status != scripts.IS_ABSENT
+        return result.status != scripts.EXIT_NOT_FOUND
 
     def api_access(self) -> ApiAccess | None:
         return None
@@ -96,36 +96,40 @@ class EtcdService(ABC):
     @abstractmethod
     def restore_launch(self) -> None: ...
 
-    def data(self) -> DataDirectory:
+    def data_directory(self) -> DataDirectory:
         """Return etcd's configured data directory. Raises NodeFault if it cannot be determined."""
-        launch, owner = self.launch()
+        launch, owner = self.read_launch()
         if launch is None:
-            raise self.visit.fault(
+            raise self.session.fault(
                 "cannot determine the data directory because the node's etcd startup configuration is unknown",
                 next_step="Check the node's etcd manifest or systemd unit, and the control_plane section of the "
                 "configuration.",
             )
-        return DataDirectory.of(launch, self.visit, owner=owner)
+        return DataDirectory.from_launch(launch, self.session, owner=owner)
 
-    def look_at_data(self, seen: NodeReport, launch: Launch, *, is_for_doctor: bool) -> NodeReport:
+    def inspect_data(self, report: NodeReport, launch: LaunchConfig, *, is_for_doctor: bool) -> NodeReport:
         """Return `report` with the state of the data directory added.
 
         For the `doctor` command, nothing is modified, and database pages are read only if etcd is stopped. Each page
         needs a round trip, so these reads are limited to half of the remaining time to avoid losing the report on a
         slow connection. `_with_database_metadata` handles running members.
         """
-        directory = DataDirectory.of(launch, self.visit)
+        directory = DataDirectory.from_launch(launch, self.session)
         # If the state is unknown, assume that etcd is running and may modify the database during the read.
-        is_running = seen.is_running is not False
+        is_running = report.is_running is not False
         reads_pages = not (is_running and is_for_doctor)
-        inspected = directory.look(seen, is_running=is_running, peeks=reads_pages, is_hurried=is_for_doctor)
+        inspected = directory.inspect(
+            report, is_running=is_running, reads_pages=reads_pages, is_best_effort=is_for_doctor
+        )
         if inspected.data is None:
             return inspected
-        if inspected.data.damage and not is_running and self.runs() is not False:
+        if inspected.data.damage and not is_running and self.is_running() is not False:
             # etcd started during the read, as in a restart loop, so the apparent damage may be an inconsistent read.
-            return directory.look(seen, is_running=True, is_hurried=is_for_doctor)
-        if is_running and not inspected.data.is_whole:
-            return replace(inspected, data=directory.look_at_deleted(inspected.data, keeps_alive=not is_for_doctor))
+            return directory.inspect(report, is_running=True, is_best_effort=is_for_doctor)
+        if is_running and not inspected.data.is_complete:
+            return replace(
+                inspected, data=directory.inspect_deleted_files(inspected.data, keeps_alive=not is_for_doctor)
+            )
         return inspected
 
 
@@ -135,50 +139,50 @@ class ShellNode:
     `create_service` returns the platform's `EtcdService` for a session.
     """
 
-    def __init__(self, shell: Shell, serve: Callable[[Visit], EtcdService]) -> None:
+    def __init__(self, shell: Shell, create_service: Callable[[NodeSession], EtcdService]) -> None:
         self._shell = shell
-        self._serve = serve
+        self._create_service = create_service
 
     @property
     def name(self) -> str:
         return self._shell.node
 
     @property
-    def place(self) -> str:
-        return self._shell.place
+    def location(self) -> str:
+        return self._shell.location
 
-    def _at(self, deadline: float, recovery_id: str | None = None) -> EtcdService:
-        return self._serve(Visit.begin(self._shell, deadline=deadline, recovery_id=recovery_id))
+    def _open_service(self, deadline: float, recovery_id: str | None = None) -> EtcdService:
+        return self._create_service(NodeSession.start(self._shell, deadline=deadline, recovery_id=recovery_id))
 
-    def look(self, *, deadline: float) -> NodeReport:
-        service = self._at(deadline)
-        return service.read(Probe(service.visit, is_for_doctor=False))
+    def inspect(self, *, deadline: float) -> NodeReport:
+        service = self._open_service(deadline)
+        return service.inspect(NodeProbe(service.session, is_for_doctor=False))
 
     def examine(self, *, reads_log: bool = False, deadline: float) -> NodeReport:
-        service = self._at(deadline)
-        probe = Probe(service.visit, is_for_doctor=True)
-        report = service.read(probe)
+        service = self._open_service(deadline)
+        probe = NodeProbe(service.session, is_for_doctor=True)
+        report = service.inspect(probe)
         launch = report.etcd
-        if probe.failure is None and launch is not None and report.data is not None and report.data.is_whole:
-            report = _with_pages(report, launch, service.visit)
-            report = _with_records(report, launch, service.visit, reads_log=reads_log)
-        return replace(report, failure=probe.failure, silent_at=probe.silent_at)
+        if probe.failure is None and launch is not None and report.data is not None and report.data.is_complete:
+            report = _with_database_metadata(report, launch, service.session)
+            report = _with_records(report, launch, service.session, reads_log=reads_log)
+        return replace(report, failure=probe.failure, failed_section=probe.failed_section)
 
-    def room(self, *, deadline: float) -> int | None:
-        service = self._at(deadline)
-        launch, _ = service.launch()
+    def free_disk_bytes(self, *, deadline: float) -> int | None:
+        service = self._open_service(deadline)
+        launch, _ = service.read_launch()
         if launch is None:
             return None
-        inspected = DataDirectory.of(launch, service.visit).look(is_running=True, peeks=False)
-        if inspected.fixed:
+        inspected = DataDirectory.from_launch(launch, service.session).inspect(is_running=True, reads_pages=False)
+        if inspected.blocking_mount_point:
             raise NodeFault(
-                f"{inspected.fixed} is a mount point, so the old data cannot be moved aside",
+                f"{inspected.blocking_mount_point} is a mount point, so the old data cannot be moved aside",
                 subject=self.name,
                 next_step=hint(
                     "Nothing has been changed yet. The recovery needs to rename this directory, but mount points "
                     "cannot be renamed.",
-                    f"With etcd stopped on this node, mount the disk at {PurePosixPath(inspected.fixed).parent} "
-                    f"instead, and move the disk's files into {inspected.fixed}. Then resume the recovery.",
+                    f"With etcd stopped on this node, mount the disk at {PurePosixPath(inspected.blocking_mount_point).parent} "
+                    f"instead, and move the disk's files into {inspected.blocking_mount_point}. Then resume the recovery.",
                     "Alternatively, download a snapshot with `etcd-dr snapshot fetch` and restore this member "
                     "manually.",
                 ),
@@ -186,59 +190,59 @@ class ShellNode:
         return inspected.disk.free_bytes if inspected.disk is not None else None
 
     def fence_writers(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
-        return self._at(deadline, recovery_id).fence_writers()
+        return self._open_service(deadline, recovery_id).fence_writers()
 
     def lift_fence(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
-        return self._at(deadline, recovery_id).lift_fence()
+        return self._open_service(deadline, recovery_id).lift_fence()
 
     def start_writers(self, *, recovery_id: str, deadline: float) -> None:
-        self._at(deadline, recovery_id).start_writers()
+        self._open_service(deadline, recovery_id).start_writers()
 
     def writer_log(self, name: str, *, deadline: float) -> tuple[str, ...]:
-        return self._at(deadline).writer_log(name)
+        return self._open_service(deadline).writer_log(name)
 
     def restart_kubelet(self, *, deadline: float) -> bool:
-        return self._at(deadline).restart_kubelet()
+        return self._open_service(deadline).restart_kubelet()
 
     def api_access(self, *, deadline: float) -> ApiAccess | None:
-        return self._at(deadline).api_access()
+        return self._open_service(deadline).api_access()
 
     def stop_etcd(self, *, recovery_id: str, deadline: float) -> bool:
-        return self._at(deadline, recovery_id).stop()
+        return self._open_service(deadline, recovery_id).stop()
 
-    def etcd_runs(self, *, deadline: float) -> bool:
-        return self._at(deadline).runs() is True
+    def is_etcd_running(self, *, deadline: float) -> bool:
+        return self._open_service(deadline).is_running() is True
 
     def start_etcd(
         self, *, recovery_id: str, joins: Mapping[str, Sequence[str]] | None = None, deadline: float
     ) -> None:
-        service = self._at(deadline, recovery_id)
-        session = service.visit
-        if joins is not None and (config := _config_file(service)) and service.runs() is not True:
-            body = config_to_join(session.output(scripts.READ_WHOLE, config), joins)
+        service = self._open_service(deadline, recovery_id)
+        session = service.session
+        if joins is not None and (config := _config_file(service)) and service.is_running() is not True:
+            body = config_to_join(session.output(scripts.READ_FILE, config), joins)
             self.replace_file(config, body, mode=0o600, recovery_id=recovery_id, deadline=session.seconds_left)
             joins = None
         service.start(joins)
 
-    def restore_launch(self, *, recovery_id: str, deadline: float) -> None:
-        service = self._at(deadline, recovery_id)
+    def restore_launch_settings(self, *, recovery_id: str, deadline: float) -> None:
+        service = self._open_service(deadline, recovery_id)
         if config := _config_file(service):
-            self.bring_file_back(config, recovery_id=recovery_id, deadline=service.visit.seconds_left)
+            self.revert_file(config, recovery_id=recovery_id, deadline=service.session.seconds_left)
         service.restore_launch()
 
     def export_data(self, write: Write, *, deadline: float) -> None:
-        self._at(deadline).data().export(write)
+        self._open_service(deadline).data_directory().export(write)
 
     def read_database(self, write: Write, *, deadline: float) -> None:
-        self._at(deadline).data().read_database(write)
+        self._open_service(deadline).data_directory().read_database(write)
 
     def set_data_aside(self, *, recovery_id: str, deadline: float) -> str | None:
-        return self._at(deadline, recovery_id).data().set_aside()
+        return self._open_service(deadline, recovery_id).data_directory().set_aside()
 
     def place_data(self, source: Path, *, recovery_id: str, deadline: float) -> DataState:
-        directory = self._at(deadline, recovery_id).data()
-        directory.put(source)
-        installed = directory.look(is_running=False, peeks=False)
+        directory = self._open_service(deadline, recovery_id).data_directory()
+        directory.install(source)
+        installed = directory.inspect(is_running=False, reads_pages=False)
         if installed.data is None:
             raise NodeFault(
                 f"the data was written to the wrong file system: {installed.missing_disk}",
@@ -252,15 +256,15 @@ class ShellNode:
             )
         return installed.data
 
-    def put_data_back(self, *, recovery_id: str, deadline: float) -> bool:
-        return self._at(deadline, recovery_id).data().put_back()
+    def revert_data(self, *, recovery_id: str, deadline: float) -> bool:
+        return self._open_service(deadline, recovery_id).data_directory().revert()
 
     def member_files(self, *, deadline: float) -> ShellMemberFiles:
-        return self._at(deadline).data().files()
+        return self._open_service(deadline).data_directory().files()
 
     def read_file(self, path: str, *, limit_bytes: int, deadline: float) -> bytes | None:
         result = self._shell.run(scripts.READ_HEAD, path, str(limit_bytes + 1), deadline=deadline)
-        if result.status == scripts.IS_ABSENT:
+        if result.status == scripts.EXIT_NOT_FOUND:
             return None
         if len(result.output) > limit_bytes:
             raise NodeFault(f"the file is larger than {limit_bytes} bytes", subject=f"{self.name}:{path}")
@@ -270,27 +274,27 @@ class ShellNode:
         if not path.startswith("/"):
             raise UsageError("the path must be absolute", subject=path)
         result = self._shell.run(scripts.PUT_FILE, path, f"{mode:o}", deadline=deadline, feed=lambda write: write(body))
-        return result.status != scripts.IS_THERE
+        return result.status != scripts.EXIT_ALREADY_EXISTS
 
     def replace_file(self, path: str, body: bytes, *, mode: int, recovery_id: str, deadline: float) -> bool:
-        session = Visit.begin(self._shell, deadline=deadline, recovery_id=recovery_id)
+        session = NodeSession.start(self._shell, deadline=deadline, recovery_id=recovery_id)
         result = session.run(scripts.REPLACE_FILE, path, f"{mode:o}", recovery_id, feed=lambda write: write(body))
-        return result.status != scripts.IS_THERE
+        return result.status != scripts.EXIT_ALREADY_EXISTS
 
-    def bring_file_back(self, path: str, *, recovery_id: str, deadline: float) -> bool:
-        session = Visit.begin(self._shell, deadline=deadline, recovery_id=recovery_id)
-        return session.run(scripts.BRING_FILE_BACK, path, recovery_id).status != scripts.IS_ABSENT
+    def revert_file(self, path: str, *, recovery_id: str, deadline: float) -> bool:
+        session = NodeSession.start(self._shell, deadline=deadline, recovery_id=recovery_id)
+        return session.run(scripts.REVERT_FILE, path, recovery_id).status != scripts.EXIT_NOT_FOUND
 
     def close(self) -> None:
         self._shell.close()
 
 
 def _config_file(service: EtcdService) -> str:
-    launch, _ = service.launch()
+    launch, _ = service.read_launch()
     return launch.config_file if launch is not None else ""
 
 
-def _with_pages(report: NodeReport, launch: Launch, session: Visit) -> NodeReport:
+def _with_database_metadata(report: NodeReport, launch: LaunchConfig, session: NodeSession) -> NodeReport:
     """Add database metadata to the report if etcd is running but may never have served requests.
 
     Peers may be trying to reach such a member at an old address, and the member cannot be queried to find out.
@@ -298,19 +302,19 @@ def _with_pages(report: NodeReport, launch: Launch, session: Visit) -> NodeRepor
     if report.is_running is not True or has_served(report.log_tail):
         return report
     try:
-        return DataDirectory.of(launch, session.share(1 / 2)).look(report, is_running=True)
+        return DataDirectory.from_launch(launch, session.with_time_fraction(1 / 2)).inspect(report, is_running=True)
     except NodeError:
         return report
 
 
-def _with_records(report: NodeReport, launch: Launch, session: Visit, *, reads_log: bool) -> NodeReport:
+def _with_records(report: NodeReport, launch: LaunchConfig, session: NodeSession, *, reads_log: bool) -> NodeReport:
     """Add the on-disk state that the member will load at its next start to the report."""
     member_id = report.data.member_id if report.data is not None else None
     try:
-        files = DataDirectory.of(launch, session.share(3 / 4)).files()
+        files = DataDirectory.from_launch(launch, session.with_time_fraction(3 / 4)).files()
         records = read_member_records(files, member_id=member_id, reads_log=reads_log)
     except NodeError as error:
-        records = MemberRecords(member_id, unread=dict.fromkeys(FILES, error.message))
+        records = MemberRecords(member_id, read_errors=dict.fromkeys(FILES, error.message))
     return replace(report, records=records)
 
 
@@ -333,7 +337,7 @@ class NodeGroup:
 
 
 def open_over_ssh(
-    section: ControlPlaneSection, cancellation: Cancellation, *, make: Callable[..., EtcdService]
+    section: ControlPlaneSection, cancellation: Cancellation, *, create_service: Callable[..., EtcdService]
 ) -> NodeGroup:
     """Return the nodes of an ssh-based platform without connecting to them.
 
@@ -344,5 +348,5 @@ def open_over_ssh(
     for node in section.nodes:
         address = node.address or node.name
         shell = open_shell(node, section.ssh, cancellation)
-        nodes.append(ShellNode(shell, partial(make, address=address.rpartition("@")[2])))
+        nodes.append(ShellNode(shell, partial(create_service, address=address.rpartition("@")[2])))
     return NodeGroup(section.platform, nodes)

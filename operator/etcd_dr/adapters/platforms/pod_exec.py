@@ -17,8 +17,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
-from etcd_dr.adapters.kubernetes.stream import STREAM_ERRORS, Stream
-from etcd_dr.adapters.programs import Completed, Feed, Write
+from etcd_dr.adapters.kubernetes.stream import STREAM_ERRORS, PodStream
+from etcd_dr.adapters.programs import ProgramResult, StdinFeed, Write
 
 _PROTOCOL = "v5.channel.k8s.io"
 _STDIN = b"\x00"
@@ -41,7 +41,7 @@ class _InputClosed(Exception):
     """The command accepts no more input."""
 
 
-def open_exec(api: KubernetesApi, pod_path: str, container: str, *, seconds: float) -> Stream:
+def open_exec(api: KubernetesApi, pod_path: str, container: str, *, seconds: float) -> PodStream:
     """Start the launcher in a container, and return the stream for an ExecSession. Raises KubernetesError."""
     query = [("command", word) for word in ("sh", "-c", _LAUNCHER)]
     query += [("container", container), ("stdin", "1"), ("stdout", "1"), ("stderr", "1")]
@@ -51,7 +51,7 @@ def open_exec(api: KubernetesApi, pod_path: str, container: str, *, seconds: flo
 class ExecSession:
     """Runs one command over a stream from `open_exec`. `until` is a deadline on the monotonic clock."""
 
-    def __init__(self, stream: Stream, *, until: float, write: Write | None) -> None:
+    def __init__(self, stream: PodStream, *, until: float, write: Write | None) -> None:
         self._stream = stream
         self._until = until
         self._stdout = bytearray()
@@ -60,7 +60,7 @@ class ExecSession:
         self._status = b""
         self._is_closed = False
 
-    def run(self, command: Sequence[str], feed: Feed | None) -> Completed:
+    def run(self, command: Sequence[str], feed: StdinFeed | None) -> ProgramResult:
         """Run the command and return its result.
 
         Raises ExecInterrupted if no exit status arrives. Exceptions from `feed` and `write` propagate.
@@ -73,7 +73,7 @@ class ExecSession:
             self._send(_CLOSE + _STDIN)
         while not self._is_closed:
             self._receive(wait_seconds=self._seconds_left())
-        return Completed(self._exit_status(), bytes(self._stdout), self._stderr.decode(errors="replace").strip())
+        return ProgramResult(self._exit_status(), bytes(self._stdout), self._stderr.decode(errors="replace").strip())
 
     def _exit_status(self) -> int:
         try:

@@ -17,32 +17,32 @@ from functools import cached_property
 from typing import Any
 
 from etcd_dr.adapters.context import CancellablePause
-from etcd_dr.adapters.etcd_settings import READ_CONFIG, ConfigFile, EtcdSettings, Joining, variable
-from etcd_dr.adapters.kubernetes.owners import find_owners, need_paused_owners
+from etcd_dr.adapters.etcd_settings import READ_CONFIG, EtcdConfigFile, EtcdSettings, JoinSettings, variable_name
+from etcd_dr.adapters.kubernetes.owners import find_owners, require_paused_owners
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi, open_statefulset
 from etcd_dr.adapters.platforms.data_directory import DataDirectory
-from etcd_dr.adapters.platforms.examination import Probe, with_setup
 from etcd_dr.adapters.platforms.fetch_job import FetchingPod
-from etcd_dr.adapters.platforms.keeper import (
-    KeeperShell,
-    as_node_errors,
-    delete_keepers,
-)
+from etcd_dr.adapters.platforms.inspection import NodeProbe, with_setup
 from etcd_dr.adapters.platforms.node import EtcdService
-from etcd_dr.adapters.platforms.scheduling_gate import LAST_LOG_ANNOTATION, Gate
-from etcd_dr.adapters.platforms.shell import LOG_LINES, Visit
+from etcd_dr.adapters.platforms.scheduling_gate import LAST_LOG_ANNOTATION, SchedulingGate
+from etcd_dr.adapters.platforms.shell import LOG_LINES, NodeSession
+from etcd_dr.adapters.platforms.utility_pod import (
+    UtilityPodShell,
+    as_node_errors,
+    delete_utility_pods,
+)
 from etcd_dr.config.connections import ControlPlaneSection, PodsSection
-from etcd_dr.domain.nodes.etcd import DataState, Launch, parse_flags, refuse_forced
+from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig, parse_flags, raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.probes import member_liveness_seconds
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import (
-    Command,
     Document,
+    EtcdCommand,
     StatefulSet,
     StatefulSetReport,
-    annotation,
     container_status,
     is_gated,
+    recovery_annotation,
 )
 from etcd_dr.errors import (
     ApiDenied,
@@ -56,26 +56,26 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, Pause
 from etcd_dr.ports.control_plane import Write
 
-_USUAL_KEEPER = "debian:12-slim"
-_LAST_LOG_CHARACTERS = 32_000
-_NOT_SHOWN = re.compile("rejected connection|recognized .*environment variable")
+_DEFAULT_UTILITY_IMAGE = "debian:12-slim"
+_MAX_LAST_LOG_CHARACTERS = 32_000
+_OMITTED_LOG_LINES = re.compile("rejected connection|recognized .*environment variable")
 """Matches log lines that would crowd out the cause of a failure, or that could reveal Bitnami's etcd password."""
 
 
-def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Pods:
+def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> StatefulSetControlPlane:
     if section.pods is None:
         raise ConfigError("this configuration section is required", subject="control_plane.pods")
-    return Pods(open_statefulset(section.pods), section.pods, cancellation)
+    return StatefulSetControlPlane(open_statefulset(section.pods), section.pods, cancellation)
 
 
-class Pods:
+class StatefulSetControlPlane:
     """A `ControlPlane` whose nodes are the pods of a StatefulSet."""
 
     platform = "pods"
 
     def __init__(self, pods: StatefulSetApi, section: PodsSection, cancellation: Cancellation) -> None:
         self.api = pods
-        self.gate = Gate(pods, cancellation)
+        self.gate = SchedulingGate(pods, cancellation)
         self.uses_port_forward: Callable[[], bool] = lambda: False
         """Returns whether the members are reached through port-forwards, which a preflight then has to test."""
         self._section = section
@@ -84,10 +84,10 @@ class Pods:
     @cached_property
     def nodes(self) -> Sequence[PodNode]:
         """The member nodes, listed from the Kubernetes API on first access. Raises NodeError if the request fails."""
-        image = self._section.keeper_image or self._section.image or _USUAL_KEEPER
+        image = self._section.keeper_image or self._section.image or _DEFAULT_UTILITY_IMAGE
         with as_node_errors(str(self.api)):
             members = self.api.report().members
-        shells = (KeeperShell(self.api, name, image=image, cancellation=self._cancellation) for name in members)
+        shells = (UtilityPodShell(self.api, name, image=image, cancellation=self._cancellation) for name in members)
         return [
             PodNode(shell, self.gate, self._section, CancellablePause(self._cancellation), self.uses_port_forward)
             for shell in shells
@@ -99,24 +99,24 @@ class Pods:
             report = self.api.report(with_volumes=False)
             if report.statefulset is None:
                 return False
-            need_paused_owners(self.api.api, report)
+            require_paused_owners(self.api.api, report)
             self.gate.hold(until=until)
             if stops_failing:
                 for node in self.nodes:
                     node.stop_if_failing(deadline=until - time.monotonic())
-            return not report.statefulset.is_held
+            return not report.statefulset.is_scheduling_blocked
 
     def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:
-        self._close_keepers()
+        self._close_utility_pods()
         with as_node_errors(str(self.api)):
-            delete_keepers(self.api)
+            delete_utility_pods(self.api)
             return self.gate.release(starts_waiting=starts_waiting, until=time.monotonic() + deadline)
 
     def close(self) -> None:
-        self._close_keepers()
+        self._close_utility_pods()
         self.api.close()
 
-    def _close_keepers(self) -> None:
+    def _close_utility_pods(self) -> None:
         # Accessing `self.nodes` would query the API if the property is not cached yet.
         for node in vars(self).get("nodes", ()):
             node.close()
@@ -126,57 +126,68 @@ class PodNode(FetchingPod):
     """A node that consists of an etcd pod and its PVCs."""
 
     def __init__(
-        self, keeper: KeeperShell, gate: Gate, section: PodsSection, pause: Pause, uses_port_forward: Callable[[], bool]
+        self,
+        shell: UtilityPodShell,
+        gate: SchedulingGate,
+        section: PodsSection,
+        pause: Pause,
+        uses_port_forward: Callable[[], bool],
     ) -> None:
-        def create_service(session: Visit) -> PodService:
-            return PodService(session, keeper, gate)
+        def create_service(session: NodeSession) -> PodService:
+            return PodService(session, shell, gate)
 
-        super().__init__(keeper, create_service, pods=gate.pods, section=section, keeper=keeper.twin, pause=pause)
-        self.keeper = keeper
+        super().__init__(
+            shell, create_service, pods=gate.pods, section=section, pod_template=shell.job_pod_template, pause=pause
+        )
+        self.utility_shell = shell
         self._gate = gate
         self._uses_port_forward = uses_port_forward
 
     def service(self, deadline: float, recovery_id: str | None = None) -> PodService:
-        return PodService(Visit.begin(self.keeper, deadline=deadline, recovery_id=recovery_id), self.keeper, self._gate)
+        return PodService(
+            NodeSession.start(self.utility_shell, deadline=deadline, recovery_id=recovery_id),
+            self.utility_shell,
+            self._gate,
+        )
 
-    def room(self, *, deadline: float) -> int | None:
+    def free_disk_bytes(self, *, deadline: float) -> int | None:
         """Return the free bytes on the data volume, or None if unknown.
 
         Raises NodeError if stopping the pod would lose data, or if data cannot be streamed to its volume.
         """
         service = self.service(deadline)
         with as_node_errors(self.name):
-            service.refuse_loss()
-            is_mountable = not service.is_empty and not service.why_unseen
-        self.keeper.check_transport(
+            service.raise_if_unsafe_to_delete()
+            is_mountable = not service.has_no_volume and not service.mount_problem
+        self.utility_shell.check_transport(
             deadline=deadline, mounts_volumes=is_mountable, with_port_forward=self._uses_port_forward()
         )
-        return super().room(deadline=deadline) if is_mountable else None
+        return super().free_disk_bytes(deadline=deadline) if is_mountable else None
 
     def put_file(self, path: str, body: bytes, *, mode: int, deadline: float) -> bool:
-        self._will_write(path, deadline)
+        self._prepare_write(path, deadline)
         return super().put_file(path, body, mode=mode, deadline=deadline)
 
     def replace_file(self, path: str, body: bytes, *, mode: int, recovery_id: str, deadline: float) -> bool:
-        self._will_write(path, deadline)
+        self._prepare_write(path, deadline)
         return super().replace_file(path, body, mode=mode, recovery_id=recovery_id, deadline=deadline)
 
-    def bring_file_back(self, path: str, *, recovery_id: str, deadline: float) -> bool:
+    def revert_file(self, path: str, *, recovery_id: str, deadline: float) -> bool:
         statefulset = self.service(deadline).report.statefulset
-        if statefulset is not None and statefulset.claim_of(path, self.name) is None:
+        if statefulset is not None and statefulset.pvc_for_path(path, self.name) is None:
             return False  # a recovery can replace only files on a PVC
-        self.keeper.writes = True
-        return super().bring_file_back(path, recovery_id=recovery_id, deadline=deadline)
+        self.utility_shell.needs_write_access = True
+        return super().revert_file(path, recovery_id=recovery_id, deadline=deadline)
 
-    def _will_write(self, path: str, deadline: float) -> None:
+    def _prepare_write(self, path: str, deadline: float) -> None:
         """Request writable mounts if `path` is on a PVC.
 
         Secrets and ConfigMaps remain read-only. Raises NodeFault for any other path, because the file would disappear
         with the utility pod.
         """
         statefulset = self.service(deadline).report.statefulset
-        if statefulset is None or statefulset.claim_of(path, self.name) is not None:
-            self.keeper.writes = True
+        if statefulset is None or statefulset.pvc_for_path(path, self.name) is not None:
+            self.utility_shell.needs_write_access = True
         elif not statefulset.is_mounted_from_api(path):
             next_step = "Put the file in a Secret that the StatefulSet mounts."
             raise NodeFault(f"cannot write {path} because it is not on a PVC", subject=self.name, next_step=next_step)
@@ -186,9 +197,9 @@ class PodNode(FetchingPod):
 
         A mount point still exists after its data is lost, and an empty archive could be mistaken for a backup.
         """
-        data = self.look(deadline=deadline).data
+        data = self.inspect(deadline=deadline).data
         # Directories that a recovery moved aside do not count, because they are not exported.
-        if data is not None and data.is_empty and not data.moved_by_people:
+        if data is not None and data.is_empty and not data.moved_manually:
             next_step = hint("Check which data remains:", ShellCommand("etcd-dr recover assess"))
             raise NodeFault(f"{data.directory} has no data to copy", subject=self.name, next_step=next_step)
         super().export_data(write, deadline=deadline)
@@ -200,22 +211,22 @@ class PodNode(FetchingPod):
         """
         service = self.service(deadline)
         pod = service.report.pods.get(self.name)
-        if pod is None or is_gated(pod) or "deletionTimestamp" in pod["metadata"] or service.runs():
+        if pod is None or is_gated(pod) or "deletionTimestamp" in pod["metadata"] or service.is_running():
             return
         with suppress(NodeFault):  # skip a pod that cannot be stopped safely
-            service.refuse_loss()
-            log = "\n".join(service.log())[-_LAST_LOG_CHARACTERS:]
-            self._gate.stop(self.name, until=service.visit.until)
-            self._gate.change_pod(self.name, {"metadata": {"annotations": {LAST_LOG_ANNOTATION: log}}})
+            service.raise_if_unsafe_to_delete()
+            log = "\n".join(service.log())[-_MAX_LAST_LOG_CHARACTERS:]
+            self._gate.stop(self.name, until=service.session.until)
+            self._gate.patch_pod(self.name, {"metadata": {"annotations": {LAST_LOG_ANNOTATION: log}}})
 
 
 class PodService(EtcdService):
     """Controls etcd in one pod, using API state that is cached for the session."""
 
-    def __init__(self, visit: Visit, keeper: KeeperShell, gate: Gate) -> None:
-        super().__init__(visit)
-        self._name = visit.node
-        self._keeper = keeper
+    def __init__(self, session: NodeSession, shell: UtilityPodShell, gate: SchedulingGate) -> None:
+        super().__init__(session)
+        self._name = session.node
+        self._shell = shell
         self._gate = gate
         self._pods = gate.pods
         self._with_volumes = False
@@ -228,11 +239,11 @@ class PodService(EtcdService):
     @property
     def _claims(self) -> Mapping[str, Document | None]:
         statefulset = self.report.statefulset
-        names = statefulset.claims_of(self._name).values() if statefulset else ()
+        names = statefulset.pvc_names(self._name).values() if statefulset else ()
         return {name: self.report.claims.get(name) for name in names}
 
     @property
-    def is_empty(self) -> bool:
+    def has_no_volume(self) -> bool:
         """Whether none of the pod's PVCs is bound.
 
         Inspections must not start a utility pod in this state, because that would provision a new volume.
@@ -240,20 +251,20 @@ class PodService(EtcdService):
         return not any(claim and claim["spec"].get("volumeName") for claim in self._claims.values())
 
     @property
-    def why_unseen(self) -> str:
+    def mount_problem(self) -> str:
         """The reason why a utility pod cannot mount the member's PVCs, or an empty string if it can."""
         pod = self.report.pods.get(self._name)
         has_node = pod is not None and "nodeName" in pod["spec"]
         for name, claim in self._claims.items():
             if claim is None or not claim["spec"].get("volumeName"):
-                if self.is_empty:
+                if self.has_no_volume:
                     return ""
                 return f"PVC {name} is not bound to a volume, although other PVCs of the pod are"
             if "deletionTimestamp" in claim["metadata"]:
                 return (
                     f"PVC {name} is Terminating, so deleting the pod can destroy the data. To keep the data, set the "
                     "PersistentVolume's reclaim policy to Retain before you delete the pod: "
-                    f"`{self._keep_volume(claim)}`"
+                    f"`{self._retain_volume_command(claim)}`"
                 )
             if claim.get("status", {}).get("phase") == "Lost":
                 return f"volume {claim['spec']['volumeName']} of PVC {name} no longer exists"
@@ -261,20 +272,20 @@ class PodService(EtcdService):
                 return f"PVC {name} is ReadWriteOncePod and is in use by the member's pod"
         return ""
 
-    def _keep_volume(self, claim: Document) -> str:
+    def _retain_volume_command(self, claim: Document) -> str:
         """Return the command line that retains the volume of a PVC and then deletes the pod."""
         policy = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
         retain_command = self.report.kubectl("patch", "pv", claim["spec"].get("volumeName", "VOLUME"), "-p", policy)
         return f"{retain_command} && {self.report.kubectl('delete', 'pod', self._name)}"
 
-    def read(self, probe: Probe) -> NodeReport:
+    def inspect(self, probe: NodeProbe) -> NodeReport:
         self._with_volumes = True
-        report = NodeReport(self._name, self._keeper.place)
+        report = NodeReport(self._name, self._shell.location)
         try:
-            inspected = self._read(report, probe)
+            inspected = self._inspect(report, probe)
             if inspected.is_running and inspected.data is not None and self._has_exited():
                 del self.report
-                inspected = self._read(report, probe)
+                inspected = self._inspect(report, probe)
         except NodeError as error:
             if not probe.is_for_doctor:
                 raise
@@ -288,36 +299,38 @@ class PodService(EtcdService):
             pod = self._pods.find("pods", self._name) or {}
         return "running" not in container_status(pod, self.report.status(self._name)["name"]).get("state", {})
 
-    def _read(self, report: NodeReport, probe: Probe) -> NodeReport:
+    def _inspect(self, report: NodeReport, probe: NodeProbe) -> NodeReport:
         statefulset = self.report.statefulset
-        report = replace(report, hostname=self._name, pods=self.report, is_running=self.runs(), log_tail=self.log())
+        report = replace(
+            report, hostname=self._name, pods=self.report, is_running=self.is_running(), log_tail=self.log()
+        )
         if statefulset is None:
-            return replace(report, why_unknown=f"StatefulSet {self.report} does not exist")
+            return replace(report, unknown_reason=f"StatefulSet {self.report} does not exist")
         report = replace(report, etcd_version=statefulset.etcd_version, owners=find_owners(self._pods.api, self.report))
         try:
-            settings, launch = self._setup()
+            settings, launch = self._read_settings()
             report = with_setup(report, settings, launch)
             if launch is None:
                 return report
-            if reason := self._why_in_no_claim(launch) or self.why_unseen:
-                return replace(report, why_unknown=reason)
-            if self.is_empty:
+            if reason := self._persistence_problem(launch) or self.mount_problem:
+                return replace(report, unknown_reason=reason)
+            if self.has_no_volume:
                 return replace(report, data=DataState(launch.data_dir, exists=False))
-            report = probe.with_data(report, self.look_at_data)
+            report = probe.with_data(report, self.inspect_data)
         except NodeError as error:  # the information from the API is still useful
-            return replace(report, why_unknown=error.message)
+            return replace(report, unknown_reason=error.message)
         # Omit the addresses, processes and files that describe the utility pod instead of the member.
         files = tuple(file for file in report.files if statefulset.is_mounted_from_api(file.path))
-        return replace(report, addresses=frozenset(), holders={}, files=files)
+        return replace(report, addresses=frozenset(), programs_by_port={}, files=files)
 
-    def _setup(self) -> tuple[EtcdSettings, Launch | None]:
+    def _read_settings(self) -> tuple[EtcdSettings, LaunchConfig | None]:
         command = self.report.command(self._name)
         if command is None:
-            raise self.visit.fault(
+            raise self.session.fault(
                 f"StatefulSet {self.report} does not exist", next_step="Apply the StatefulSet's manifests again."
             )
         variables = {name: value for name, value in command.environment.items() if name.startswith("ETCD_")}
-        settings = EtcdSettings(command.arguments, variables, hidden=command.hidden)
+        settings = EtcdSettings(command.arguments, variables, uncertainty=command.uncertainty)
         config = self._read_config(settings.config_file, command) if settings.config_file else None
         if self._is_optional_and_missing(config, command):
             settings = replace(settings, arguments=())
@@ -338,7 +351,7 @@ class PodService(EtcdService):
             launch = replace(launch, problem=f"etcd's flags are set in a {command.script} script")
         return settings, launch
 
-    def _read_config(self, path: str, command: Command) -> ConfigFile | None:
+    def _read_config(self, path: str, command: EtcdCommand) -> EtcdConfigFile | None:
         """Return etcd's configuration file, or None if it cannot be read now.
 
         The API comes first, because it also works for a member whose PVC is lost.
@@ -347,44 +360,44 @@ class PodService(EtcdService):
         for kind, name, key in statefulset.keys_at(path, command.environment) if statefulset else ():
             with as_node_errors(self._name), suppress(ApiDenied):
                 if (text := self._pods.data(kind, name).get(key)) is not None:
-                    return ConfigFile.parse(path, text)
-        if self.is_empty or self.why_unseen:
+                    return EtcdConfigFile.parse(path, text)
+        if self.has_no_volume or self.mount_problem:
             return None
-        return ConfigFile.told(path, self.visit.output(READ_CONFIG, path))
+        return EtcdConfigFile.from_script_output(path, self.session.output(READ_CONFIG, path))
 
-    def _is_optional_and_missing(self, config: ConfigFile | None, command: Command) -> bool:
+    def _is_optional_and_missing(self, config: EtcdConfigFile | None, command: EtcdCommand) -> bool:
         """Return whether the file is missing, and Bitnami's script therefore starts etcd without it."""
         statefulset = self.report.statefulset
         is_optional = statefulset is not None and statefulset.has_bitnami_script and bool(command.arguments)
         return is_optional and config is not None and config.fault is not None and config.fault.is_missing
 
-    def _why_in_no_claim(self, launch: Launch) -> str:
+    def _persistence_problem(self, launch: LaunchConfig) -> str:
         statefulset = self.report.statefulset
         for path in filter(None, (launch.data_dir, launch.wal_dir)):
-            if statefulset is not None and statefulset.claim_of(path, self._name) is None:
+            if statefulset is not None and statefulset.pvc_for_path(path, self._name) is None:
                 return (
                     f"{path} is not on a PVC from the StatefulSet's volumeClaimTemplates, so deleting the pod may "
                     "delete the data"
                 )
         return ""
 
-    def refuse_loss(self) -> None:
+    def raise_if_unsafe_to_delete(self) -> None:
         """Raise NodeFault if deleting the pod could destroy its data."""
         for name, claim in self._claims.items():
             if claim is not None and "deletionTimestamp" in claim["metadata"] and self._name in self.report.pods:
-                raise self.visit.fault(
+                raise self.session.fault(
                     f"PVC {name} is Terminating, so deleting the pod can destroy the data",
                     next_step=hint(
                         "The recovery must delete the pod to stop etcd. Deleting the pod also removes the PVC. To "
                         "keep the data, set the PersistentVolume's reclaim policy to Retain first. To set the "
                         "policy and delete the pod, run:",
-                        ShellCommand(self._keep_volume(claim)),
+                        ShellCommand(self._retain_volume_command(claim)),
                     ),
                 )
-        settings, launch = self._setup()
-        reason = self._why_in_no_claim(launch) if launch is not None else settings.why_unknown
+        settings, launch = self._read_settings()
+        reason = self._persistence_problem(launch) if launch is not None else settings.unknown_reason
         if reason:
-            raise self.visit.fault(
+            raise self.session.fault(
                 f"cannot stop the pod safely: {reason}",
                 next_step="For the requirements that a StatefulSet must meet for a recovery, see "
                 "`etcd-dr docs pod-support`.",
@@ -401,25 +414,25 @@ class PodService(EtcdService):
         path = f"{self._pods.path_of('pods', self._name)}/log"
         lines = []
         query = {"container": status["name"], "timestamps": "true", "tailLines": str(5 * LOG_LINES)}
-        include_previous = status.get("restartCount") and self.runs()
+        include_previous = status.get("restartCount") and self.is_running()
         for previous in ("true", "false") if include_previous else ("false",):
             with suppress(KubernetesError):  # a recovery can continue without the log
-                lines += self._pods.api.text(path, previous=previous, **query).splitlines()
-        return tuple(line for line in lines if not _NOT_SHOWN.search(line))[-LOG_LINES:]
+                lines += self._pods.api.get_text(path, previous=previous, **query).splitlines()
+        return tuple(line for line in lines if not _OMITTED_LOG_LINES.search(line))[-LOG_LINES:]
 
-    def runs(self) -> bool:
+    def is_running(self) -> bool:
         return "running" in self.report.status(self._name).get("state", {})
 
-    def launch(self) -> tuple[Launch | None, str]:
-        _, launch = self._setup()
-        if launch is None or self._why_in_no_claim(launch):
+    def read_launch(self) -> tuple[LaunchConfig | None, str]:
+        _, launch = self._read_settings()
+        if launch is None or self._persistence_problem(launch):
             return None, ""
         return launch, ""
 
-    def data(self) -> DataDirectory:
-        directory = super().data()
-        if self.visit.recovery_id:  # only operations that modify the directory have a recovery ID
-            self._keeper.writes = True
+    def data_directory(self) -> DataDirectory:
+        directory = super().data_directory()
+        if self.session.recovery_id:  # only operations that modify the directory have a recovery ID
+            self._shell.needs_write_access = True
             self._create_missing_claims()
         return directory
 
@@ -427,12 +440,12 @@ class PodService(EtcdService):
         """Scale up a gated StatefulSet so that its missing PVCs are recreated. The new pods stay unscheduled."""
         with as_node_errors(self._name):
             statefulset = self.report.statefulset
-            if statefulset is None or not statefulset.is_held or all(self._claims.values()):
+            if statefulset is None or not statefulset.is_scheduling_blocked or all(self._claims.values()):
                 return
-            until = self.visit.until
+            until = self.session.until
             # Without pods and PVCs, only the PersistentVolumes identify the members.
             report = self._pods.report(with_volumes=True)
-            self._gate.hold(recovery_id=self.visit.recovery_id, report=report, scales_up=True, until=until)
+            self._gate.hold(recovery_id=self.session.recovery_id, report=report, scales_up=True, until=until)
             self._gate.stop(self._name, until=until)
 
     def fence_writers(self) -> tuple[str, ...]:
@@ -451,47 +464,53 @@ class PodService(EtcdService):
         with as_node_errors(self._name):
             pod = self.report.pods.get(self._name)
             if pod is not None and not is_gated(pod):
-                self.refuse_loss()
+                self.raise_if_unsafe_to_delete()
             statefulset = self._gate.hold(
-                recovery_id=self.visit.recovery_id, report=self.report, until=self.visit.until
+                recovery_id=self.session.recovery_id, report=self.report, until=self.session.until
             )
-            self._gate.stop(self._name, until=self.visit.until)
+            self._gate.stop(self._name, until=self.session.until)
         # A volume from an earlier installation may be readable only after fsGroup is applied.
-        self._keeper.writes = True
-        return self._name in statefulset.notes["ran"][self.visit.recovery_id]
+        self._shell.needs_write_access = True
+        return self._name in statefulset.saved_state["ran"][self.session.recovery_id]
 
     def start(self, joins: Mapping[str, Sequence[str]] | None) -> None:
-        settings, launch = self._setup()
-        refuse_forced(launch, node=self._name)
-        if self.runs():
+        settings, launch = self._read_settings()
+        raise_if_forces_new_cluster(launch, node=self._name)
+        if self.is_running():
             return
         if joins is not None and launch is not None and launch.problem:
-            raise self.visit.fault(
+            raise self.session.fault(
                 f"cannot configure etcd to join the cluster: {launch.problem}",
                 next_step=hint("Abort this recovery:", ShellCommand("etcd-dr recover abort")),
             )
-        self.refuse_loss()
-        until = self.visit.until
+        self.raise_if_unsafe_to_delete()
+        until = self.session.until
         gate = self._gate
-        join_settings = settings.joining(joins) if joins is not None else None
+        join_settings = settings.join_settings(joins) if joins is not None else None
         with as_node_errors(self._name):
-            statefulset = gate.hold(recovery_id=self.visit.recovery_id, report=self.report, scales_up=True, until=until)
+            statefulset = gate.hold(
+                recovery_id=self.session.recovery_id, report=self.report, scales_up=True, until=until
+            )
             gate.stop(self._name, until=until)  # also resets the CrashLoopBackOff delay
-            if overrides := _started_with(statefulset, join_settings, flags=settings.arguments):
+            if overrides := _container_overrides(statefulset, join_settings, flags=settings.arguments):
                 gate.recreate(self._name, overrides, until=until)
             # A volume attaches to one node at a time, and the etcd pod may be scheduled on a different node.
-            self._keeper.close()
-            gate.wait(lambda: not delete_keepers(self._pods, member=self._name), "the utility pod to terminate", until)
+            self._shell.close()
+            gate.wait(
+                lambda: not delete_utility_pods(self._pods, member=self._name), "the utility pod to terminate", until
+            )
             gate.start(self._name, until=until)
 
     def restore_launch(self) -> None:
         pod = self.report.pods.get(self._name)
-        if pod is not None and is_gated(pod) and annotation(pod).get("container"):
+        if pod is not None and is_gated(pod) and recovery_annotation(pod).get("container"):
             with as_node_errors(self._name):
-                self._gate.recreate(self._name, {}, until=self.visit.until)
+                self._gate.recreate(self._name, {}, until=self.session.until)
 
 
-def _started_with(statefulset: StatefulSet, join_settings: Joining | None, *, flags: Sequence[str] = ()) -> Document:
+def _container_overrides(
+    statefulset: StatefulSet, join_settings: JoinSettings | None, *, flags: Sequence[str] = ()
+) -> Document:
     """Return the fields of the etcd container to override when a recovery starts the pod.
 
     The overrides bypass Bitnami's startup script. That script removes a learner that has no data yet, and deletes the
@@ -509,6 +528,6 @@ def _started_with(statefulset: StatefulSet, join_settings: Joining | None, *, fl
         # If a flag is repeated, the last value wins.
         overrides["args"] = [*(etcd.get("args") or ()), *join_settings.flags]
     else:  # setting `args` would replace the image's default command
-        variables |= {variable(name): value for name, value in parse_flags(join_settings.flags).items()}
+        variables |= {variable_name(name): value for name, value in parse_flags(join_settings.flags).items()}
     unchanged_env = [entry for entry in etcd.get("env") or () if entry["name"] not in variables]
     return overrides | {"env": [*unchanged_env, *({"name": name, "value": value} for name, value in variables.items())]}

@@ -26,17 +26,17 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
-from etcd_dr.adapters.platforms.keeper import (
-    LOOK_EVERY_SECONDS,
-    why_not_running,
+from etcd_dr.adapters.platforms.utility_pod import (
+    POLL_INTERVAL_SECONDS,
+    describe_pod_state,
 )
 from etcd_dr.domain.nodes.statefulset import (
-    GATE,
+    RECOVERY_GATE,
     Document,
     StatefulSet,
     StatefulSetReport,
-    annotation,
     is_gated,
+    recovery_annotation,
 )
 from etcd_dr.errors import (
     NodeFault,
@@ -48,13 +48,13 @@ from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 
 T = TypeVar("T")
 
-_REVISION = "controller-revision-hash"
+_REVISION_LABEL = "controller-revision-hash"
 LAST_LOG_ANNOTATION = "etcd-dr.io/last-log"
 """The annotation on a gated pod that stores the log tail of the failed pod that it replaced."""
-_CONFLICTS = 20
+_MAX_PATCH_ATTEMPTS = 20
 
 
-class Gate:
+class SchedulingGate:
     """Stops and starts the pods of one StatefulSet by adding and removing a scheduling gate.
 
     All members share the pod template, so a lock serializes changes to it. `until` is a deadline on the monotonic
@@ -64,7 +64,7 @@ class Gate:
     def __init__(self, pods: StatefulSetApi, cancellation: Cancellation) -> None:
         self.pods = pods
         self._cancellation = cancellation
-        self._turn = threading.RLock()
+        self._template_lock = threading.RLock()
 
     def hold(
         self, *, recovery_id: str = "", report: StatefulSetReport | None = None, scales_up: bool = False, until: float
@@ -76,9 +76,9 @@ class Gate:
         """
 
         def build_patch(statefulset: StatefulSet) -> Document:
-            if not statefulset.is_held:
-                self.pods.need_gates()
-            notes = {"updateStrategy": statefulset.spec.get("updateStrategy"), "ran": {}, **statefulset.notes}
+            if not statefulset.is_scheduling_blocked:
+                self.pods.require_scheduling_gates()
+            notes = {"updateStrategy": statefulset.spec.get("updateStrategy"), "ran": {}, **statefulset.saved_state}
             if report is not None and recovery_id not in notes["ran"]:
                 waiting = {name for name, pod in report.pods.items() if is_gated(pod)}
                 running_members = [name for name in report.members if statefulset.replicas and name not in waiting]
@@ -86,44 +86,50 @@ class Gate:
 
             replicas = len(report.members) if report is not None and scales_up else statefulset.replicas
             is_done = (
-                statefulset.is_held
+                statefulset.is_scheduling_blocked
                 and statefulset.spec["updateStrategy"]["type"] == "OnDelete"
-                and statefulset.notes == notes
+                and statefulset.saved_state == notes
             )
             if (
                 is_done
                 and replicas == statefulset.replicas
-                and not annotation(statefulset.spec["template"]).get("container")
+                and not recovery_annotation(statefulset.spec["template"]).get("container")
             ):
                 return {}
             strategy = {"type": "OnDelete", "rollingUpdate": None}
-            spec = {"updateStrategy": strategy, "template": _template(statefulset, is_held=True), "replicas": replicas}
-            return {"metadata": {"annotations": {GATE: json.dumps(notes)}}, "spec": spec}
+            spec = {
+                "updateStrategy": strategy,
+                "template": _template_patch(statefulset, is_held=True),
+                "replicas": replicas,
+            }
+            return {"metadata": {"annotations": {RECOVERY_GATE: json.dumps(notes)}}, "spec": spec}
 
-        return self._change(build_patch, until=until)
+        return self._patch_statefulset(build_patch, until=until)
 
     def stop(self, name: str, *, until: float) -> None:
         """Replace the pod with a gated pod, and wait until that pod and its PVCs exist.
 
         The pod template must already have the gate. If the StatefulSet is scaled to zero, wait until the pod is gone.
         """
-        self._replace(name, is_right=is_gated, until=until)
+        self._replace_pod(name, is_acceptable=is_gated, until=until)
 
-    def recreate(self, name: str, changed: Document, *, until: float) -> None:
+    def recreate(self, name: str, overrides: Document, *, until: float) -> None:
         """Recreate a gated pod with `overrides` applied to the fields of its etcd container."""
 
         def build_patch(statefulset: StatefulSet) -> Document:
-            return {"spec": {"template": _template(statefulset, is_held=True, changed=changed)}}
+            return {"spec": {"template": _template_patch(statefulset, is_held=True, overrides=overrides)}}
 
-        with self._turn:
-            revision = self._change(build_patch, until=until).document["status"]["updateRevision"]
-            self._replace(name, is_right=lambda pod: pod["metadata"]["labels"].get(_REVISION) == revision, until=until)
+        with self._template_lock:
+            revision = self._patch_statefulset(build_patch, until=until).document["status"]["updateRevision"]
+            self._replace_pod(
+                name, is_acceptable=lambda pod: pod["metadata"]["labels"].get(_REVISION_LABEL) == revision, until=until
+            )
             self.hold(until=until)
 
     def start(self, name: str, *, until: float) -> None:
         """Remove the gate from a pod, and wait until the kubelet has started its etcd container."""
-        self._open(name)
-        container = self._need_set().container["name"]
+        self._remove_gate(name)
+        container = self._require_statefulset().container["name"]
 
         def has_started() -> bool:
             pod = self.pods.find("pods", name) or {}
@@ -135,7 +141,7 @@ class Gate:
         try:
             self.wait(has_started, f"pod {name} to start", until)
         except NodeFault as error:
-            error.message += f": {why_not_running(self.pods.find('pods', name) or {}, container)}"
+            error.message += f": {describe_pod_state(self.pods.find('pods', name) or {}, container)}"
             error.next_step = hint(
                 "Check the pod:", ShellCommand(f"kubectl -n {self.pods.namespace} describe pod {name}")
             )
@@ -152,48 +158,51 @@ class Gate:
         waiting = tuple(name for name, pod in sorted(report.pods.items()) if is_gated(pod))
         if waiting and not starts_waiting:
             return waiting
-        if not (waiting or report.statefulset.is_held or report.statefulset.notes):
+        if not (waiting or report.statefulset.is_scheduling_blocked or report.statefulset.saved_state):
             return ()
 
-        restored = self._change(
-            lambda statefulset: {"spec": {"template": _template(statefulset, is_held=False)}}, until=until
+        restored = self._patch_statefulset(
+            lambda statefulset: {"spec": {"template": _template_patch(statefulset, is_held=False)}}, until=until
         )
         revision = restored.document["status"]["updateRevision"]
         updated_count = 0
         for name, pod in self.pods.report(with_volumes=False).pods.items():
             # If the template was edited after the pod was created, let the controller replace the pod.
-            has_current_template = annotation(pod).get("template") == _digest(restored)
-            labels = {_REVISION: revision} if has_current_template else {}
+            has_current_template = recovery_annotation(pod).get("template") == _template_digest(restored)
+            labels = {_REVISION_LABEL: revision} if has_current_template else {}
             with suppress(ResourceMissing):
-                self.change_pod(name, {"metadata": {"labels": labels, "annotations": {GATE: None}}})
-                self._open(name)
-                is_updated = has_current_template or pod["metadata"]["labels"].get(_REVISION) == revision
+                self.patch_pod(name, {"metadata": {"labels": labels, "annotations": {RECOVERY_GATE: None}}})
+                self._remove_gate(name)
+                is_updated = has_current_template or pod["metadata"]["labels"].get(_REVISION_LABEL) == revision
                 if is_updated and "deletionTimestamp" not in pod["metadata"]:
                     updated_count += 1
 
         def has_observed_labels() -> bool:
-            return bool(self._need_set().document["status"].get("updatedReplicas", 0) >= updated_count)
+            return bool(self._require_statefulset().document["status"].get("updatedReplicas", 0) >= updated_count)
 
         self.wait(
             has_observed_labels,
             "the StatefulSet to report its pods as up to date (status.updatedReplicas)",
             until,
-            is_cancelled=False,
+            is_cancelable=False,
         )
 
         def build_restore_patch(statefulset: StatefulSet) -> Document:
-            strategy = statefulset.notes.get("updateStrategy")
-            return {"metadata": {"annotations": {GATE: None}}, "spec": {"updateStrategy": strategy} if strategy else {}}
+            strategy = statefulset.saved_state.get("updateStrategy")
+            return {
+                "metadata": {"annotations": {RECOVERY_GATE: None}},
+                "spec": {"updateStrategy": strategy} if strategy else {},
+            }
 
-        self._change(build_restore_patch, until=until)
+        self._patch_statefulset(build_restore_patch, until=until)
         return waiting
 
-    def change_pod(self, name: str, change: Document) -> None:
-        self.pods.api.merge(self.pods.path_of("pods", name), change)
+    def patch_pod(self, name: str, patch: Document) -> None:
+        self.pods.api.merge(self.pods.path_of("pods", name), patch)
 
-    def wait(self, ask: Callable[[], T | None], awaited: str, until: float, *, is_cancelled: bool = True) -> T:
+    def wait(self, poll: Callable[[], T | None], description: str, until: float, *, is_cancelable: bool = True) -> T:
         """Call `poll` until it returns a truthy value, and return that value. Raises NodeFault on timeout."""
-        while not (result := ask()):
+        while not (result := poll()):
             if time.monotonic() >= until:
                 next_step = hint(
                     "Check the events for the cause:",
@@ -201,17 +210,17 @@ class Gate:
                     "Then run the same etcd-dr command again.",
                 )
                 raise NodeFault(
-                    f"timed out waiting for {awaited}",
+                    f"timed out waiting for {description}",
                     subject=str(self.pods),
                     next_step=next_step,
                     context={"reason": "deadline"},
                 )
-            if is_cancelled:
+            if is_cancelable:
                 raise_if_cancelled(self._cancellation)
-            time.sleep(LOOK_EVERY_SECONDS)
+            time.sleep(POLL_INTERVAL_SECONDS)
         return result
 
-    def _need_set(self) -> StatefulSet:
+    def _require_statefulset(self) -> StatefulSet:
         statefulset = self.pods.statefulset()
         if statefulset is None:
             raise NodeFault(
@@ -221,14 +230,14 @@ class Gate:
             )
         return statefulset
 
-    def _change(self, build_patch: Callable[[StatefulSet], Document], *, until: float) -> StatefulSet:
+    def _patch_statefulset(self, build_patch: Callable[[StatefulSet], Document], *, until: float) -> StatefulSet:
         """Apply a merge patch, and return the StatefulSet after its controller has observed the change.
 
         `build_patch` receives the current StatefulSet and is called again after each conflict.
         """
-        with self._turn:
-            for attempts_left in reversed(range(_CONFLICTS)):
-                statefulset = self._need_set()
+        with self._template_lock:
+            for attempts_left in reversed(range(_MAX_PATCH_ATTEMPTS)):
+                statefulset = self._require_statefulset()
                 if not (patch := build_patch(statefulset)):
                     break
                 version = {"resourceVersion": statefulset.document["metadata"]["resourceVersion"]}
@@ -240,21 +249,21 @@ class Gate:
                         raise
 
             def get_if_observed() -> StatefulSet | None:
-                current = self._need_set()
+                current = self._require_statefulset()
                 observed_generation = current.document.get("status", {}).get("observedGeneration", 0)
                 return current if observed_generation >= current.document["metadata"]["generation"] else None
 
             return self.wait(
-                get_if_observed, "the StatefulSet controller to observe the change", until, is_cancelled=False
+                get_if_observed, "the StatefulSet controller to observe the change", until, is_cancelable=False
             )
 
-    def _replace(self, name: str, *, is_right: Callable[[Document], bool], until: float) -> None:
+    def _replace_pod(self, name: str, *, is_acceptable: Callable[[Document], bool], until: float) -> None:
         def is_done() -> bool:
             pod = self.pods.find("pods", name)
-            statefulset = self._need_set()
+            statefulset = self._require_statefulset()
             if name not in map(statefulset.pod_name, range(statefulset.replicas)):
                 return pod is None
-            if not statefulset.is_held:
+            if not statefulset.is_scheduling_blocked:
                 raise NodeFault(
                     "the etcd-dr scheduling gate was removed from the pod template",
                     subject=str(self.pods),
@@ -263,11 +272,11 @@ class Gate:
                 )
             with suppress(ResourceConflict, ResourceMissing):  # the StatefulSet controller acted first
                 if pod is None:
-                    self._make(name, statefulset)
+                    self._create_pod(name, statefulset)
                 elif "deletionTimestamp" in pod["metadata"]:
                     return False
-                elif is_right(pod):
-                    self._make_claims(name, statefulset)
+                elif is_acceptable(pod):
+                    self._create_missing_pvcs(name, statefulset)
                     return True
                 else:
                     self.pods.api.delete(self.pods.path_of("pods", name), uid=pod["metadata"]["uid"])
@@ -285,18 +294,18 @@ class Gate:
                 )
             raise
 
-    def _make(self, name: str, statefulset: StatefulSet) -> None:
+    def _create_pod(self, name: str, statefulset: StatefulSet) -> None:
         template = statefulset.spec["template"]
-        claims = statefulset.claims_of(name)
+        claims = statefulset.pvc_names(name)
         labels = {
             **template["metadata"].get("labels", {}),
             "statefulset.kubernetes.io/pod-name": name,
             "apps.kubernetes.io/pod-index": name.rpartition("-")[2],
-            _REVISION: statefulset.document["status"]["updateRevision"],
+            _REVISION_LABEL: statefulset.document["status"]["updateRevision"],
         }
         volumes = [{"name": volume, "persistentVolumeClaim": {"claimName": claim}} for volume, claim in claims.items()]
         volumes += [volume for volume in template["spec"].get("volumes") or () if volume["name"] not in claims]
-        owners = [{**statefulset.as_owner, "controller": True}]
+        owners = [{**statefulset.owner_reference, "controller": True}]
         pod = {
             "apiVersion": "v1",
             "kind": "Pod",
@@ -310,7 +319,7 @@ class Gate:
         }
         self.pods.api.create(self.pods.path_of("pods"), pod)
 
-    def _make_claims(self, name: str, statefulset: StatefulSet) -> None:
+    def _create_missing_pvcs(self, name: str, statefulset: StatefulSet) -> None:
         for template in statefulset.spec.get("volumeClaimTemplates") or ():
             template_metadata = template["metadata"]
             pvc_name = f"{template['metadata']['name']}-{name}"
@@ -325,33 +334,33 @@ class Gate:
                 }
                 self.pods.api.create(self.pods.path_of("persistentvolumeclaims"), pvc)
 
-    def _open(self, name: str) -> None:
+    def _remove_gate(self, name: str) -> None:
         pod = self.pods.api.get(self.pods.path_of("pods", name))
         if is_gated(pod):
-            other_gates = [gate for gate in pod["spec"]["schedulingGates"] if gate["name"] != GATE]
+            other_gates = [gate for gate in pod["spec"]["schedulingGates"] if gate["name"] != RECOVERY_GATE]
             metadata = {"uid": pod["metadata"]["uid"], "annotations": {LAST_LOG_ANNOTATION: None}}
-            self.change_pod(name, {"metadata": metadata, "spec": {"schedulingGates": other_gates or None}})
+            self.patch_pod(name, {"metadata": metadata, "spec": {"schedulingGates": other_gates or None}})
 
 
-def _template(statefulset: StatefulSet, *, is_held: bool, changed: Document | None = None) -> Document:
+def _template_patch(statefulset: StatefulSet, *, is_held: bool, overrides: Document | None = None) -> Document:
     """Return a merge patch that resets the pod template, optionally adding the gate and etcd container overrides."""
     template = statefulset.template
     etcd = statefulset.container_in(template)
     spec = template["spec"]
-    note: dict[str, Any] = {"template": _digest(statefulset)}
-    if changed:
-        note["container"] = {name: etcd.get(name) for name in changed}
-        etcd |= changed
+    note: dict[str, Any] = {"template": _template_digest(statefulset)}
+    if overrides:
+        note["container"] = {name: etcd.get(name) for name in overrides}
+        etcd |= overrides
 
     gates = list(spec["schedulingGates"])
     if is_held:
-        gates.append({"name": GATE})
+        gates.append({"name": RECOVERY_GATE})
     return {
-        "metadata": {"annotations": {GATE: json.dumps(note) if is_held else None}},
+        "metadata": {"annotations": {RECOVERY_GATE: json.dumps(note) if is_held else None}},
         "spec": {"schedulingGates": gates or None, "containers": spec["containers"]},
     }
 
 
-def _digest(statefulset: StatefulSet) -> str:
+def _template_digest(statefulset: StatefulSet) -> str:
     """Return a hash of the pod template, excluding any changes that etcd-dr made to it."""
     return hashlib.sha256(json.dumps(statefulset.template, sort_keys=True).encode()).hexdigest()[:16]

@@ -23,14 +23,14 @@ The data scripts take DATA_DIR, WAL_DIR and RECOVERY_ID as their first arguments
 
 from __future__ import annotations
 
-from etcd_dr.adapters.fetcher import FETCHED
+from etcd_dr.adapters.fetcher import SNAPSHOT_FILE_NAME
 
-IN_THE_WAY = 10
-IS_THERE = 11
-IS_ABSENT = 12
-STILL_RUNS = 13
+EXIT_CONFLICT = 10
+EXIT_ALREADY_EXISTS = 11
+EXIT_NOT_FOUND = 12
+EXIT_STILL_RUNNING = 13
 
-OWN_LINES = """grep -v 'rejected connection' | tail -n "$2\""""
+FILTER_LOG = """grep -v 'rejected connection' | tail -n "$2\""""
 """A pipeline that drops "rejected connection" messages from a log and keeps the last $2 lines.
 
 If client or peer certificates have expired, etcd logs dozens of these messages per second, hiding other errors.
@@ -67,7 +67,7 @@ Use `bounded` for commands that may hang, such as container runtime calls. A pol
 instead of counting iterations, because the duration of an iteration depends on the node.
 """
 
-_PLACES = """\
+_DATA_PREAMBLE = """\
 resolved() { readlink -f -- "$1" 2>/dev/null || printf '%s\\n' "$1"; }
 is_mount() {
   while read -r _ _ _ _ point _; do
@@ -133,7 +133,7 @@ fi
 # This script then reinstates the data that the recovery had installed, so that etcd does not start on an empty
 # directory.
 SET_ASIDE = (
-    _PLACES
+    _DATA_PREAMBLE
     + """\
 if [ -e "$aside" ]; then printf '%s\\n' "$kept"; exit 0; fi
 if is_ours "$member"; then exit 0; fi
@@ -156,9 +156,9 @@ fi
 """
 )
 
-_MAKE_WAY = f"""\
+_CHECK_DESTINATION = f"""\
 if is_ours "$member"; then exit 0; fi
-in_the_way() {{ printf '%s\\n' "$1"; exit {IN_THE_WAY}; }}
+in_the_way() {{ printf '%s\\n' "$1"; exit {EXIT_CONFLICT}; }}
 if [ -e "$member" ]; then in_the_way "$member"; fi
 if [ -n "$w" ] && [ -e "$w" ] && ! is_ours "$w"; then
   for name in "$w"/*; do if [ -e "$name" ]; then in_the_way "$name"; fi; done
@@ -166,9 +166,9 @@ fi
 """
 
 # Prints the free disk space and the staging path, or nothing if the data is already installed.
-PREPARE_PLACE = (
-    _PLACES
-    + _MAKE_WAY
+PREPARE_INSTALL = (
+    _DATA_PREAMBLE
+    + _CHECK_DESTINATION
     + """\
 clear_partials
 mkdir -p -- "$(dirname -- "$partial")"
@@ -180,17 +180,17 @@ printf '%s\\n' "$partial"
 # Prints the download directory, followed by `whole` if an earlier attempt completed the download. Prints nothing if the
 # data is already installed.
 PREPARE_FETCH = (
-    _PLACES
-    + _MAKE_WAY
+    _DATA_PREAMBLE
+    + _CHECK_DESTINATION
     + f"""\
 clear_partials "$fetched"
 mkdir -p -- "$fetched"
 printf '%s\\n' "$fetched"
-if [ -f "$fetched/{FETCHED}" ]; then echo whole; fi
+if [ -f "$fetched/{SNAPSHOT_FILE_NAME}" ]; then echo whole; fi
 """
 )
 
-_OWN_PARTIAL = """\
+_SET_UP_STAGING = """\
 owner=$4 mode=$5
 partial=$partial-$6
 if [ -n "$w" ]; then w_partial=$w_partial-$6; fi
@@ -247,35 +247,35 @@ trap - EXIT
 if [ -z "$is_labelled" ]; then restorecon -R -- "$d" >/dev/null 2>&1 || true; fi
 """
 
-DIGESTS = "etcd-dr-digests"
+DIGESTS_FILE = "etcd-dr-digests"
 """The last file in a streamed archive. It lists the digests of the data files in sha256sum(1) format."""
-SIZES = "etcd-dr-sizes"
+SIZES_FILE = "etcd-dr-sizes"
 """The archive file with a `SIZE NAME` line for each file that was sent without its trailing zeros."""
-PIECE = "etcd-dr-piece-"
+CHUNK_PREFIX = "etcd-dr-piece-"
 """The name prefix of archive files that contain changed database blocks. The first block number follows it."""
 
 # Unpacks an archive from standard input, verifies it and installs it. If $7 (database size) and $8 (block size) are
 # set, the archive contains changed blocks to apply to the downloaded snapshot instead of a complete database.
 RECEIVE = (
-    _PLACES
-    + _OWN_PARTIAL
+    _DATA_PREAMBLE
+    + _SET_UP_STAGING
     + f"""\
 mkdir -- "$partial"
 tar -x -f - -C "$partial"
 cd -- "$partial"
-if [ ! -f {DIGESTS} ]; then echo "the data transfer ended prematurely" >&2; exit 1; fi
+if [ ! -f {DIGESTS_FILE} ]; then echo "the data transfer ended prematurely" >&2; exit 1; fi
 if [ -n "${{7:-}}" ]; then
-  mv -- "$fetched/{FETCHED}" member/snap/db
+  mv -- "$fetched/{SNAPSHOT_FILE_NAME}" member/snap/db
   rm -rf -- "$fetched"
   dd if=/dev/null of=member/snap/db bs=1 seek="$7" 2>/dev/null
-  for piece in {PIECE}*; do
+  for piece in {CHUNK_PREFIX}*; do
     if [ -f "$piece" ]; then dd if="$piece" of=member/snap/db bs="$8" seek="${{piece##*-}}" conv=notrunc; fi
   done
-  find . -name '{PIECE}*' -exec rm -- {{}} +
+  find . -name '{CHUNK_PREFIX}*' -exec rm -- {{}} +
 fi
-sha256sum -c {DIGESTS} > /dev/null
-while read -r size name; do dd if=/dev/null of="$name" bs=1 seek="$size" 2>/dev/null; done < {SIZES}
-rm -f -- {DIGESTS} {SIZES}
+sha256sum -c {DIGESTS_FILE} > /dev/null
+while read -r size name; do dd if=/dev/null of="$name" bs=1 seek="$size" 2>/dev/null; done < {SIZES_FILE}
+rm -f -- {DIGESTS_FILE} {SIZES_FILE}
 cd /
 """
     + _COMMIT
@@ -283,9 +283,9 @@ cd /
 
 # Installs the local directory $7, using hard links if it is on the same file system. This is safe because the source is
 # not used again after etcd starts.
-COPY_HERE = (
-    _PLACES
-    + _OWN_PARTIAL
+COPY_LOCAL = (
+    _DATA_PREAMBLE
+    + _SET_UP_STAGING
     + """\
 source=$7
 copy() { rm -rf -- "$partial"; cp -a "$@" -- "$source" "$partial"; }
@@ -294,8 +294,8 @@ cp -al -- "$source" "$partial" 2>/dev/null || copy --reflink=auto 2>/dev/null ||
     + _COMMIT
 )
 
-PUT_BACK = (
-    _PLACES
+REVERT_DATA = (
+    _DATA_PREAMBLE
     + """\
 abandon() {
   to=$2-abandoned number=1
@@ -329,7 +329,7 @@ settle "$(dirname -- "$kept")"
 # because some BusyBox builds, including Debian's, lack `tar --exclude`.
 EXPORT = f"""\
 d=$(readlink -f -- "$1")
-if [ ! -d "$d" ]; then exit {IS_ABSENT}; fi
+if [ ! -d "$d" ]; then exit {EXIT_NOT_FOUND}; fi
 set -- "$d" "$2"
 w=$2
 if [ -n "$w" ]; then w=$(readlink -f -- "$w"); case $w/ in "$d"/*) w= ;; esac; fi
@@ -342,8 +342,8 @@ IFS='
 tar -c -f - --no-recursion -- $names
 """
 
-READ_WHOLE = f"""\
-if [ ! -e "$1" ]; then exit {IS_ABSENT}; fi
+READ_FILE = f"""\
+if [ ! -e "$1" ]; then exit {EXIT_NOT_FOUND}; fi
 cat -- "$1"
 """
 
@@ -352,13 +352,13 @@ DIGEST = 'sha256sum -- "$1"\n'
 READ_PART = 'dd if="$1" bs=1024 skip="$2" count="$3" 2>/dev/null\n'
 
 READ_HEAD = f"""\
-if [ ! -e "$1" ]; then exit {IS_ABSENT}; fi
+if [ ! -e "$1" ]; then exit {EXIT_NOT_FOUND}; fi
 head -c "$2" -- "$1"
 """
 
 # Creates a file atomically. Unlike a rename, a hard link never overwrites an existing file.
 PUT_FILE = f"""\
-if [ -e "$1" ] || [ -L "$1" ]; then cat > /dev/null; exit {IS_THERE}; fi
+if [ -e "$1" ] || [ -L "$1" ]; then cat > /dev/null; exit {EXIT_ALREADY_EXISTS}; fi
 mkdir -p -- "$(dirname -- "$1")"
 part=$1.etcd-dr-part.$$
 trap 'rm -f -- "$part"' EXIT
@@ -366,7 +366,7 @@ trap 'exit 1' HUP INT TERM
 cat > "$part"
 chmod -- "$2" "$part"
 settle "$part"
-ln -- "$part" "$1" 2>/dev/null || exit {IS_THERE}
+ln -- "$part" "$1" 2>/dev/null || exit {EXIT_ALREADY_EXISTS}
 """
 
 # Replaces a file atomically after linking the original to a backup name. Fails if the current file matches neither the
@@ -380,7 +380,7 @@ mkdir -p -- "$(dirname -- "$1")"
 cat > "$part"
 mode=$2
 if [ -e "$1" ]; then
-  if same "$part" "$1"; then exit {IS_THERE}; fi
+  if same "$part" "$1"; then exit {EXIT_ALREADY_EXISTS}; fi
   if [ ! -e "$aside" ]; then
     ln -- "$1" "$aside" 2>/dev/null || {{ cp -p -- "$1" "$aside.part"; mv -- "$aside.part" "$aside"; }}
   elif ! same "$aside" "$1"; then
@@ -397,9 +397,9 @@ mv -f -- "$part" "$1"
 settle "$(dirname -- "$1")"
 """
 
-BRING_FILE_BACK = f"""\
+REVERT_FILE = f"""\
 aside=$1.etcd-dr-$2
-if [ ! -e "$aside" ]; then exit {IS_ABSENT}; fi
+if [ ! -e "$aside" ]; then exit {EXIT_NOT_FOUND}; fi
 if [ -e "$1" ]; then
   to=$aside-abandoned number=1
   while [ -e "$to" ]; do number=$((number + 1)); to=$aside-abandoned-$number; done
@@ -420,7 +420,7 @@ settle "$(dirname -- "$1")"
 """
 
 
-FIND = """\
+FIND_PROCESS_FUNCTION = """\
 # Print the IDs of the processes that run program $1. If $2 (NAME=VALUE) is set, they must also have that flag.
 # Zombies have no command line, so they never match. The 15-byte name in comm is compared first, because running tr
 # for every process takes about a second on a busy node.
@@ -458,7 +458,7 @@ $value
 
 # Prints the user ID of each process, or `-` if it is not running. Arguments: pairs of PROGRAM and FLAG (may be empty).
 FIND_PROCESSES = (
-    FIND
+    FIND_PROCESS_FUNCTION
     + """\
 while [ $# -gt 0 ]; do
   found=$(find_process "$1" "$2" | head -n 1)
@@ -470,12 +470,12 @@ done
 )
 
 # Waits until a matching process exists. Arguments: PROGRAM FLAG (may be empty).
-AWAIT_THERE = (
-    FIND
+WAIT_FOR_PROCESS = (
+    FIND_PROCESS_FUNCTION
     + f"""\
 while [ -z "$(find_process "$1" "$2")" ]; do
   seconds_left
-  if [ "$left" -le 0 ]; then exit {IS_ABSENT}; fi
+  if [ "$left" -le 0 ]; then exit {EXIT_NOT_FOUND}; fi
   pause 0.1
 done
 """
@@ -483,8 +483,8 @@ done
 
 # Restarts the unit $1 unless it is inactive. If the script times out, systemd continues the restart.
 RESTART_UNIT = f"""\
-case $(systemctl show -p ActiveState --value -- "$1" 2>/dev/null) in inactive|'') exit {IS_ABSENT} ;; esac
+case $(systemctl show -p ActiveState --value -- "$1" 2>/dev/null) in inactive|'') exit {EXIT_NOT_FOUND} ;; esac
 seconds_left
 seconds=$((left > 0 ? left : 1))
-bounded systemctl restart -- "$1" || case $? in 124|143) exit {STILL_RUNS} ;; *) exit 1 ;; esac
+bounded systemctl restart -- "$1" || case $? in 124|143) exit {EXIT_STILL_RUNNING} ;; *) exit 1 ;; esac
 """

@@ -23,16 +23,16 @@ _CATEGORIES = 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Levels:
+class SelinuxLevels:
     """The SELinux levels of a container's process and volumes. A missing or unreadable level is an empty string."""
 
     process: str
     volume: str
 
     @classmethod
-    def parse(cls, output: bytes) -> Levels:
+    def parse(cls, output: bytes) -> SelinuxLevels:
         """Parse the output of READ_CONTEXTS. If there are several volumes, prefer a level with categories."""
-        process, *volumes = map(_level_of, output.decode(errors="replace").split("\n"))
+        process, *volumes = map(_parse_level, output.decode(errors="replace").split("\n"))
         return cls(process, max(volumes, key=len, default=""))
 
     @property
@@ -48,6 +48,6 @@ def stable_level(name: str) -> str:
     return f"s0:c{number % half},c{half + number // half % half}"
 
 
-def _level_of(context: str) -> str:
+def _parse_level(context: str) -> str:
     match = _CONTEXT.fullmatch(context.strip())
     return match[1] if match else ""

@@ -34,32 +34,32 @@ from pathlib import Path
 from typing import Any, Protocol
 
 from etcd_dr.adapters.platforms.scripts import PREAMBLE, WRITE_FILE
-from etcd_dr.adapters.programs import Completed, DeadlinePassed, Feed, Write, run_program
+from etcd_dr.adapters.programs import ProgramResult, ProgramTimeout, StdinFeed, Write, run_program
 from etcd_dr.config.connections import SshSection
-from etcd_dr.domain.text import one_line
+from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import NodeDenied, NodeError, NodeFault, NodeUnreachable, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 
-_ANSWERS = range(10, 40)
+_RESULT_STATUSES = range(10, 40)
 _GRACE_SECONDS = 2.0
 _RECOVERY_ID = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,62}")
 LOG_LINES = 400
 """The number of log lines to read. It must be enough to include the message that precedes a long panic trace."""
-_NO_ROOM = re.compile(r"no space left on device|disk quota exceeded", re.IGNORECASE)
-_NO_RIGHT = re.compile(r"permission denied|operation not permitted|access denied", re.IGNORECASE)
+_DISK_FULL = re.compile(r"no space left on device|disk quota exceeded", re.IGNORECASE)
+_PERMISSION_DENIED = re.compile(r"permission denied|operation not permitted|access denied", re.IGNORECASE)
 
 _SSH_FAILED = 255
 _CLOSE_SECONDS = 5.0
 # A Unix socket path is limited to 108 bytes (unix(7)). %C expands to 40 bytes, and ssh adds 17 while connecting.
-_LONGEST_SOCKET_DIRECTORY = 45
+_MAX_SOCKET_DIRECTORY_LENGTH = 45
 _AS_ROOT = {
     "auto": 'if [ "$(id -u)" = 0 ]; then exec sh -c "$@"; fi; exec sudo -n -- sh -c "$@"',
     "always": 'exec sudo -n -- sh -c "$@"',
     "never": 'exec sh -c "$@"',
 }
-_SUDO_REFUSES = re.compile(r"(^|\n)sudo: |is not in the sudoers file|is not allowed to (execute|run)")
-_LOGIN_REFUSED = re.compile(
+_SUDO_DENIED = re.compile(r"(^|\n)sudo: |is not in the sudoers file|is not allowed to (execute|run)")
+_LOGIN_DENIED = re.compile(
     r"permission denied \(|too many authentication failures|this account is currently not available|account has expired"
     r"|no supported authentication methods",
     re.IGNORECASE,
@@ -83,17 +83,17 @@ class Shell(Protocol):
     def node(self) -> str: ...
 
     @property
-    def place(self) -> str: ...
+    def location(self) -> str: ...
 
     @property
     def login(self) -> str: ...
 
     @property
-    def is_here(self) -> bool: ...
+    def can_copy_locally(self) -> bool: ...
 
     def run(
-        self, script: str, *arguments: str, deadline: float, feed: Feed | None = None, write: Write | None = None
-    ) -> Completed:
+        self, script: str, *arguments: str, deadline: float, feed: StdinFeed | None = None, write: Write | None = None
+    ) -> ProgramResult:
         """Run a script as root, with a timeout of `deadline` seconds.
 
         The returned status is 0 or a script-specific status from 10 to 39. Raises NodeUnreachable, NodeDenied,
@@ -105,7 +105,7 @@ class Shell(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Visit:
+class NodeSession:
     """A series of scripts on one node that share a deadline.
 
     `until` is the deadline on the monotonic clock. During a recovery, `recovery_id` is used to name the files that are
@@ -117,7 +117,7 @@ class Visit:
     recovery_id: str = ""
 
     @classmethod
-    def begin(cls, shell: Shell, *, deadline: float, recovery_id: str | None = None) -> Visit:
+    def start(cls, shell: Shell, *, deadline: float, recovery_id: str | None = None) -> NodeSession:
         """Start a session that lasts `deadline` seconds. Raises UsageError if the ID is not safe in file names."""
         if recovery_id is not None and not _RECOVERY_ID.fullmatch(recovery_id):
             raise UsageError("invalid recovery ID", subject=recovery_id[:80])
@@ -132,18 +132,20 @@ class Visit:
         """The time until the deadline, with a minimum of 0.1 seconds."""
         return max(0.1, self.until - time.monotonic())
 
-    def share(self, part: float) -> Visit:
+    def with_time_fraction(self, fraction: float) -> NodeSession:
         """Return a copy of the session that is limited to a fraction of the remaining time."""
-        return replace(self, until=self.until - (1 - part) * self.seconds_left)
+        return replace(self, until=self.until - (1 - fraction) * self.seconds_left)
 
-    def run(self, script: str, *arguments: str, feed: Feed | None = None, write: Write | None = None) -> Completed:
+    def run(
+        self, script: str, *arguments: str, feed: StdinFeed | None = None, write: Write | None = None
+    ) -> ProgramResult:
         """Call `Shell.run` with the session's remaining time as the timeout."""
         return self.shell.run(script, *arguments, deadline=self.seconds_left, feed=feed, write=write)
 
     def output(self, script: str, *arguments: str) -> bytes:
         return self.run(script, *arguments).output
 
-    def wait(self, script: str, *arguments: str) -> Completed:
+    def run_polling(self, script: str, *arguments: str) -> ProgramResult:
         """Run a polling script that gives up shortly before the session's deadline (see `scripts.PREAMBLE`)."""
         seconds = max(0, int(self.seconds_left - _GRACE_SECONDS))
         full_script = f"wait_seconds {seconds}\n{script}"
@@ -161,7 +163,7 @@ class Visit:
         """Return a NodeFault for this node. Keyword arguments are passed to its constructor."""
         return NodeFault(message, subject=self.node, **details)
 
-    def last_words(self, script: str, name: str) -> dict[str, str]:
+    def log_tail_context(self, script: str, name: str) -> dict[str, str]:
         """Return the last lines of a log as error context, extending the deadline slightly to read them."""
         try:
             lines = replace(self, until=self.until + _GRACE_SECONDS).log(script, name)[-10:]
@@ -173,30 +175,30 @@ class Visit:
 class LocalShell:
     """A `Shell` that uses the local `sh` or a compatible program such as `busybox sh`."""
 
-    is_here = True
+    can_copy_locally = True
     login = ""
 
     def __init__(
-        self, node: str, *, place: str, cancellation: Cancellation, program: tuple[str, ...] = ("sh",)
+        self, node: str, *, location: str, cancellation: Cancellation, program: tuple[str, ...] = ("sh",)
     ) -> None:
         self.node = node
-        self.place = place
+        self.location = location
         self._program = program
         self._cancellation = cancellation
 
     def run(
-        self, script: str, *arguments: str, deadline: float, feed: Feed | None = None, write: Write | None = None
-    ) -> Completed:
+        self, script: str, *arguments: str, deadline: float, feed: StdinFeed | None = None, write: Write | None = None
+    ) -> ProgramResult:
         command = [*self._program, "-c", PREAMBLE + script, "etcd-dr", *arguments]
         try:
             result = run_program(command, deadline=deadline, cancellation=self._cancellation, feed=feed, write=write)
-        except DeadlinePassed as error:
+        except ProgramTimeout as error:
             raise NodeFault(
                 f"the command did not finish within {round(deadline, 1):g} s",
                 subject=self.node,
                 context={"said": str(error)},
             ) from error
-        return checked(result, node=self.node, doing="local shell")
+        return check_script_result(result, node=self.node, description="local shell")
 
     def close(self) -> None:
         """Do nothing, because a local shell has no connection to close."""
@@ -205,22 +207,22 @@ class LocalShell:
 class SshShell:
     """A `Shell` that runs scripts over ssh. It is thread-safe, but `close` must be called after all other calls."""
 
-    is_here = False
+    can_copy_locally = False
 
     def __init__(self, node: str, *, address: str, settings: SshSection, cancellation: Cancellation) -> None:
         if address.startswith("-") or not address:
             raise ValueError(f"{address!r} is not a valid address")
         self.node = node
-        self.place = f"ssh {settings.user + '@' if settings.user else ''}{address}"
+        self.location = f"ssh {settings.user + '@' if settings.user else ''}{address}"
         self._address = address
         self._settings = settings
         self._cancellation = cancellation
-        self._sockets: Path | None = None
-        self._making = threading.Lock()
+        self._socket_dir: Path | None = None
+        self._socket_dir_lock = threading.Lock()
 
     def run(
-        self, script: str, *arguments: str, deadline: float, feed: Feed | None = None, write: Write | None = None
-    ) -> Completed:
+        self, script: str, *arguments: str, deadline: float, feed: StdinFeed | None = None, write: Write | None = None
+    ) -> ProgramResult:
         token = secrets.token_hex(8)
         start_marker = f"etcd-dr-began-{token}\n".encode()
         end_marker = f"etcd-dr-ended-{token}"
@@ -234,44 +236,46 @@ class SshShell:
             "exit $status\n"
         )
 
-        filtered_write = Behind(start_marker, write) if write is not None else None
+        filtered_write = AfterMarkerWriter(start_marker, write) if write is not None else None
         remote_command = shlex.join(
             ["sh", "-c", _AS_ROOT[self._settings.sudo], "sh", full_script, "etcd-dr", *arguments]
         )
-        command = [*self._ssh(), "-T", "--", self._address, remote_command]
+        command = [*self._ssh_command(), "-T", "--", self._address, remote_command]
         try:
             result = run_program(
                 command, deadline=deadline, cancellation=self._cancellation, feed=feed, write=filtered_write
             )
-        except DeadlinePassed as error:
+        except ProgramTimeout as error:
             # Earlier scripts may have used almost all of the time, so avoid reporting a timeout of 0 s.
             raise NodeUnreachable(
                 f"no response within {deadline:.0f} s" if deadline >= 1 else "timed out waiting for a response",
                 subject=self.node,
-                next_step=self._try_by_hand(),
+                next_step=self._connection_hint(),
                 context={"said": str(error)},
             ) from error
         errors, marker, _ = result.errors.partition(end_marker)
         if not marker:
-            raise self._failed(result)
+            raise self._classify_failure(result)
         output = result.output.partition(start_marker)[2]
-        return checked(Completed(result.status, output, errors.strip()), node=self.node, doing=self.place)
+        return check_script_result(
+            ProgramResult(result.status, output, errors.strip()), node=self.node, description=self.location
+        )
 
     def close(self) -> None:
         """Close the shared connection. This method is idempotent."""
-        if self._sockets is None:
+        if self._socket_dir is None:
             return
         with contextlib.suppress(OSError, subprocess.SubprocessError):
             subprocess.run(
-                [*self._ssh(), "-O", "exit", "--", self._address],
+                [*self._ssh_command(), "-O", "exit", "--", self._address],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 timeout=_CLOSE_SECONDS,
                 check=False,
             )
-        shutil.rmtree(self._sockets, ignore_errors=True)
-        self._sockets = None
+        shutil.rmtree(self._socket_dir, ignore_errors=True)
+        self._socket_dir = None
 
     @property
     def login(self) -> str:
@@ -288,13 +292,13 @@ class SshShell:
 
     def forward_command(self, destination: str, *, options: Sequence[str] = ()) -> list[str]:
         """Return the command that connects its standard streams to `host:port` as the node sees it."""
-        program, *arguments = self._ssh()
+        program, *arguments = self._ssh_command()
         return [program, *(f"-o{option}" for option in options), *arguments, "-W", destination, "--", self._address]
 
-    def _try_by_hand(self) -> str:
+    def _connection_hint(self) -> str:
         return hint("Test the ssh connection:", ShellCommand(f"{self.login} true"))
 
-    def _ssh(self) -> list[str]:
+    def _ssh_command(self) -> list[str]:
         settings = self._settings
         command = [settings.program]
         if settings.config_file is not None:
@@ -308,7 +312,7 @@ class SshShell:
             "-oServerAliveCountMax=3",
             "-oLogLevel=ERROR",
             "-oControlMaster=auto",
-            f"-oControlPath={self._socket_directory()}/%C",
+            f"-oControlPath={self._ensure_socket_dir()}/%C",
             "-oControlPersist=30",
             "-oForwardAgent=no",
             "-oForwardX11=no",
@@ -318,27 +322,27 @@ class SshShell:
         login_options = {"User": settings.user, "Port": settings.port, "IdentityFile": settings.identity_file}
         return command + [f"-o{name}={value}" for name, value in login_options.items() if value is not None]
 
-    def _socket_directory(self) -> Path:
-        with self._making:
-            if self._sockets is None:
+    def _ensure_socket_dir(self) -> Path:
+        with self._socket_dir_lock:
+            if self._socket_dir is None:
                 base = tempfile.gettempdir()
-                if len(base) > _LONGEST_SOCKET_DIRECTORY - len("/edr-xxxxxxxx"):
+                if len(base) > _MAX_SOCKET_DIRECTORY_LENGTH - len("/edr-xxxxxxxx"):
                     base = "/tmp"  # noqa: S108 - mkdtemp creates a private directory in it
-                self._sockets = Path(tempfile.mkdtemp(prefix="edr-", dir=base))
-            return self._sockets
+                self._socket_dir = Path(tempfile.mkdtemp(prefix="edr-", dir=base))
+            return self._socket_dir
 
-    def _failed(self, result: Completed) -> NodeError:
+    def _classify_failure(self, result: ProgramResult) -> NodeError:
         """Return the error for an ssh command that exited without printing the script's end marker."""
         errors = result.errors
-        last_line = one_line(
+        last_line = collapse_whitespace(
             next((line for line in reversed(errors.splitlines()) if line.strip()), f"exit status {result.status}")
         )
         error_type: type[NodeError] = NodeDenied
-        next_step = self._try_by_hand()
-        if _SUDO_REFUSES.search(errors):
+        next_step = self._connection_hint()
+        if _SUDO_DENIED.search(errors):
             message = "sudo failed"
             next_step = "Allow this user to run sudo without a password on the node, or log in as root."
-        elif _LOGIN_REFUSED.search(errors):
+        elif _LOGIN_DENIED.search(errors):
             message = "the ssh login was denied"
         elif _HOST_KEY_CHANGED.search(errors):
             message = "the ssh host key has changed"
@@ -365,50 +369,50 @@ class SshShell:
         return error_type(f"{message}: {last_line}", subject=self.node, next_step=next_step, context=context)
 
 
-class Behind:
+class AfterMarkerWriter:
     """A writer that discards everything up to and including a marker, which may span several chunks."""
 
-    def __init__(self, mark: bytes, write: Write) -> None:
-        self._mark = mark
+    def __init__(self, marker: bytes, write: Write) -> None:
+        self._marker = marker
         self._write = write
-        self._before = b""
-        self._is_behind = False
+        self._pending = b""
+        self._is_past_marker = False
 
     def __call__(self, chunk: bytes) -> None:
-        if self._is_behind:
+        if self._is_past_marker:
             self._write(chunk)
             return
-        before, marker, after = (self._before + chunk).partition(self._mark)
-        self._is_behind = bool(marker)
-        self._before = before[-len(self._mark) :]
+        before, marker, after = (self._pending + chunk).partition(self._marker)
+        self._is_past_marker = bool(marker)
+        self._pending = before[-len(self._marker) :]
         if after:
             self._write(after)
 
 
-def checked(result: Completed, *, node: str, doing: str) -> Completed:
+def check_script_result(result: ProgramResult, *, node: str, description: str) -> ProgramResult:
     """Return `result` if its exit status is expected, or raise a NodeError that quotes its last error line."""
-    if result.status == 0 or result.status in _ANSWERS:
+    if result.status == 0 or result.status in _RESULT_STATUSES:
         return result
     lines = [line for line in result.errors.splitlines() if line.strip()]
-    reason = one_line(lines[-1]) if lines else f"exit status {result.status}"
+    reason = collapse_whitespace(lines[-1]) if lines else f"exit status {result.status}"
     context: dict[str, str | int | float | bool | None] = {"said": "\n".join(lines[-10:]), "status": result.status}
-    if _NO_ROOM.search(result.errors):
+    if _DISK_FULL.search(result.errors):
         raise NodeFault(
-            f"{doing}: no space left on the node ({reason})",
+            f"{description}: no space left on the node ({reason})",
             subject=node,
             next_step="Free disk space on the node, then run the same command again. To find the full file system, "
             "run `df` on the node.",
             context={**context, "reason": "disk-full"},
         )
-    if _NO_RIGHT.search(result.errors):
+    if _PERMISSION_DENIED.search(result.errors):
         raise NodeDenied(
-            f"{doing}: {reason}",
+            f"{description}: {reason}",
             subject=node,
             next_step="Log in as root, or allow passwordless sudo (see control_plane.ssh.sudo).",
             context=context,
         )
     raise NodeFault(
-        f"{doing}: {reason}",
+        f"{description}: {reason}",
         subject=node,
         next_step="Nothing was deleted. Fix the cause, then run the same command again. To see more of the node's "
         "output, add --log-level debug.",

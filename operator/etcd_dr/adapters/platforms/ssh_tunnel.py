@@ -10,8 +10,8 @@ from contextlib import suppress
 
 from etcd_dr.adapters.connections import Endpoint
 from etcd_dr.adapters.platforms.shell import SshShell
-from etcd_dr.adapters.programs import DeadlinePassed, run_program
-from etcd_dr.domain.text import one_line
+from etcd_dr.adapters.programs import ProgramTimeout, run_program
+from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import EtcdError, MemberUnreachable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
@@ -36,7 +36,7 @@ def allows_forwarding(shell: SshShell, endpoint: Endpoint, cancellation: Cancell
     command = shell.forward_command(endpoint.address, options=("ControlPath=none", "LogLevel=INFO"))
     try:
         result = run_program(command, cancellation=cancellation, deadline=_PROBE_SECONDS)
-    except DeadlinePassed:
+    except ProgramTimeout:
         return False
     return result.status == 0 or "open failed: connect failed" in result.errors
 
@@ -49,7 +49,7 @@ class SshTunnel:
         self._endpoint = endpoint
         self.failure: EtcdError | None = None
 
-    def delay(self, seconds: float) -> EtcdError | None:  # noqa: ARG002 - ssh does not report when a forward opens
+    def slow_open_error(self, seconds: float) -> EtcdError | None:  # noqa: ARG002 - ssh does not report when a forward opens
         return None
 
     def open(self, seconds: float) -> socket.socket:
@@ -75,9 +75,9 @@ class SshTunnel:
 
     def _unreachable(self, errors: str) -> MemberUnreachable:
         is_refused = "refused by peer" in errors or "forwarding failed" in errors or not errors.strip()
-        cause = "connection refused" if is_refused else one_line(errors)
+        cause = "connection refused" if is_refused else collapse_whitespace(errors)
         return MemberUnreachable(
-            f"{cause} (through {self._shell.place})",
+            f"{cause} (through {self._shell.location})",
             subject=self._endpoint.url,
             next_step=hint("Check whether etcd is running on the node:", ShellCommand("etcd-dr doctor")),
             context={"reason": "connect"},

@@ -24,46 +24,46 @@ from pathlib import PurePosixPath
 from typing import Any, NamedTuple
 
 from etcd_dr.adapters.etcd_settings import READ_CONFIG
-from etcd_dr.adapters.platforms import pod_scripts, scripts
-from etcd_dr.adapters.platforms.examination import CLIENT_FLAGS, Answers, Probe, unit_state
+from etcd_dr.adapters.platforms import scripts, static_pod_scripts
+from etcd_dr.adapters.platforms.inspection import CLIENT_FLAGS, NodeProbe, ScriptSections, parse_unit_state
 from etcd_dr.adapters.platforms.manifest import (
     EtcdManifest,
     ManifestUnreadable,
+    container_and_program,
     describe_pod,
-    joining,
-    program_of,
+    manifest_for_join,
     read_manifest,
 )
 from etcd_dr.adapters.platforms.node import KUBELET, EtcdService, NodeGroup, open_over_ssh
-from etcd_dr.adapters.platforms.shell import LOG_LINES, Visit
+from etcd_dr.adapters.platforms.shell import LOG_LINES, NodeSession
 from etcd_dr.config.connections import ControlPlaneSection, StaticPodSection
-from etcd_dr.domain.members.observation import Answer
-from etcd_dr.domain.nodes.etcd import Launch, refuse_forced
+from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.nodes.etcd import LaunchConfig, raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import ContainerStatus, NodeReport
-from etcd_dr.domain.text import for_count, host_and_port
+from etcd_dr.domain.text import join_host_port, singular_or_plural
 from etcd_dr.errors import Failure, NodeFault, NodeUnreachable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.kubernetes import ApiAccess
 
 # Components that write to etcd only through kube-apiserver, in the order in which they are stopped.
-_WORK_THROUGH_WRITERS = ("kube-scheduler.yaml", "kube-controller-manager.yaml")
+_DEPENDENT_MANIFESTS = ("kube-scheduler.yaml", "kube-controller-manager.yaml")
 # kube-apiserver can be killed immediately, because every write that it acknowledged is already in etcd. etcd must not
 # be killed during a write.
-_WRITER_ENDS_SECONDS = 0
-_ETCD_ENDS_SECONDS = 20
-_KUBELET_ENDS_ETCD_SECONDS = 2
-_TAKEN_UP_SECONDS = 15.0
+_WRITER_GRACE_SECONDS = 0
+_ETCD_GRACE_SECONDS = 20
+_KUBELET_STOP_SECONDS = 2
+_KUBELET_START_SECONDS = 15.0
 """The time within which a healthy kubelet normally starts a pod after its manifest is restored."""
 _API_PORT = "6443"
-_EVERYWHERE = ("0.0.0.0", "::")  # noqa: S104 - only used for comparison
+_WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104 - only used for comparison
 _KUBECONFIG_BYTES = 1 << 20
 
 _RUNTIMES = ("containerd.service", "crio.service", "cri-docker.service")
-_TIMED_OUT = (124, 137, 143)
+_TIMEOUT_STATUSES = (124, 137, 143)
 
 
-class _Located(NamedTuple):
+class _PodManifestFile(NamedTuple):
     """The current path and the contents of a pod manifest."""
 
     path: str
@@ -74,7 +74,7 @@ def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Node
     return open_over_ssh(
         section,
         cancellation,
-        make=lambda session, address: StaticPodService(session, section.static_pod, address=address),
+        create_service=lambda session, address: StaticPodService(session, section.static_pod, address=address),
     )
 
 
@@ -84,40 +84,42 @@ class StaticPodService(EtcdService):
     `address` is used to reach the node's API server if that server does not advertise an address.
     """
 
-    def __init__(self, visit: Visit, settings: StaticPodSection, *, address: str = "") -> None:
-        super().__init__(visit)
+    def __init__(self, session: NodeSession, settings: StaticPodSection, *, address: str = "") -> None:
+        super().__init__(session)
         self._address = address
         self._kubeconfig = settings.kubeconfig
         self._file = settings.manifest
         self._writers = settings.writers
-        dependents = [file for file in _WORK_THROUGH_WRITERS if settings.writers and file not in settings.writers]
+        dependents = [file for file in _DEPENDENT_MANIFESTS if settings.writers and file not in settings.writers]
         self._fenced = (*dependents, *settings.writers)
         self._manifests_dir = settings.manifests_dir.rstrip("/")
-        self._beside = str(PurePosixPath(self._manifests_dir).parent)
+        self._parent_dir = str(PurePosixPath(self._manifests_dir).parent)
 
     @property
     def recovery_dir(self) -> str:
         """The directory in which this recovery stores the manifests of stopped pods."""
-        return f"{self._beside}/etcd-dr-{self.visit.recovery_id}"
+        return f"{self._parent_dir}/etcd-dr-{self.session.recovery_id}"
 
-    def read(self, probe: Probe) -> NodeReport:
+    def inspect(self, probe: NodeProbe) -> NodeReport:
         files_to_locate = () if probe.is_for_doctor else (self._file, *self._writers)
-        sections, report = probe.begin(pod_scripts.LOOK, self._manifests_dir, self._beside, *files_to_locate)
+        sections, report = probe.start_report(
+            static_pod_scripts.INSPECT, self._manifests_dir, self._parent_dir, *files_to_locate
+        )
         active_manifests = {
-            name: text.encode() for name, text in sections.below("manifest:") if not name.startswith(".")
+            name: text.encode() for name, text in sections.with_prefix("manifest:") if not name.startswith(".")
         }
         manifest_files = {
-            name: _Located(f"{self._manifests_dir}/{name}", text) for name, text in active_manifests.items()
+            name: _PodManifestFile(f"{self._manifests_dir}/{name}", text) for name, text in active_manifests.items()
         }
-        manifest_files |= _found(sections)
+        manifest_files |= _parse_manifest_files(sections)
         if sections.text("manifests") is not None:
             manifests = tuple(describe_pod(name, text) for name, text in active_manifests.items())
-            report = replace(report, manifests=Answer(manifests))
+            report = replace(report, manifests=ProbeResult(manifests))
         report = replace(
             report,
             manifests_dir=self._manifests_dir,
             static_pod_path=(sections.text("staticPodPath") or "").strip("'\" "),
-            elsewhere=sections.lines("elsewhere"),
+            misplaced_manifests=sections.lines("elsewhere"),
         )
 
         manifest = None
@@ -127,22 +129,26 @@ class StaticPodService(EtcdService):
                 manifest = read_manifest(text, path=manifest_path, read_config=partial(probe.output, READ_CONFIG))
             except ManifestUnreadable as error:
                 display_name = manifest_path if probe.is_for_doctor else self._file
-                report = replace(report, why_unknown=f"{display_name}: {error}", config_fault=error.config_fault)
+                report = replace(report, unknown_reason=f"{display_name}: {error}", config_fault=error.config_fault)
         elif not probe.is_for_doctor:
-            moved = f", but an etcd manifest was found at {report.elsewhere[0]}" if report.elsewhere else ""
+            moved = (
+                f", but an etcd manifest was found at {report.misplaced_manifests[0]}"
+                if report.misplaced_manifests
+                else ""
+            )
             report = replace(
-                report, why_unknown=f"the pod manifest {self._file} is missing from {self._manifests_dir}{moved}"
+                report, unknown_reason=f"the pod manifest {self._file} is missing from {self._manifests_dir}{moved}"
             )
         if manifest is not None:
             report = replace(report, etcd=manifest.launch, etcd_version=manifest.version)
 
         apiserver = next((pod for pod in report.manifests.value or () if pod.pod == "kube-apiserver"), None)
         writers = {
-            _name(file): _program_of(file, manifest_files[file].text)
+            _component_name(file): _program_of(file, manifest_files[file].text)
             for file in self._writers
             if file in manifest_files
         }
-        etcd_uid, apiserver_uid, *writer_uids = _uids(
+        etcd_uid, apiserver_uid, *writer_uids = _read_process_uids(
             probe,
             (manifest.program, manifest.signature) if manifest is not None else None,
             (apiserver.program, "") if apiserver is not None else None,
@@ -152,94 +158,102 @@ class StaticPodService(EtcdService):
             report,
             is_running=etcd_uid.isdigit() if etcd_uid else None,
             process_uid=int(etcd_uid) if etcd_uid.isdigit() else None,
-            apiserver_runs=apiserver_uid.isdigit() if apiserver_uid else None,
+            is_apiserver_running=apiserver_uid.isdigit() if apiserver_uid else None,
             writers={name: uid.isdigit() for name, uid in zip(writers, writer_uids, strict=True)},
         )
 
         apiserver_flags = apiserver.settings if apiserver is not None else {}
         client_files = {flag: path for flag in CLIENT_FLAGS if (path := apiserver_flags.get(flag))}
-        report = probe.with_data(report, self.look_at_data, client_files=client_files)
+        report = probe.with_data(report, self.inspect_data, client_files=client_files)
         container = manifest.container if manifest is not None else "etcd"
         if probe.is_for_doctor:
-            return _with_runtime(report, probe.ask(pod_scripts.LOOK_AT_RUNTIME, container, str(LOG_LINES), KUBELET))
-        return replace(report, log_tail=probe.log(pod_scripts.ETCD_LOG, container))
+            return _with_runtime(
+                report, probe.query(static_pod_scripts.INSPECT_RUNTIME, container, str(LOG_LINES), KUBELET)
+            )
+        return replace(report, log_tail=probe.log(static_pod_scripts.ETCD_LOG, container))
 
-    def runs(self) -> bool | None:
+    def is_running(self) -> bool | None:
         try:
             manifest = self._manifest()
         except NodeFault:
             manifest = None
         if manifest is None:
             return None
-        uid = self.visit.output(scripts.FIND_PROCESSES, manifest.program, manifest.signature)
+        uid = self.session.output(scripts.FIND_PROCESSES, manifest.program, manifest.signature)
         return uid.strip() != b"-"
 
-    def launch(self) -> tuple[Launch | None, str]:
+    def read_launch(self) -> tuple[LaunchConfig | None, str]:
         manifest = self._manifest()
         return (manifest.launch if manifest is not None else None), ""
 
     def fence_writers(self) -> tuple[str, ...]:
         stopped, manifest_files = self._move_away(*self._fenced)
         containers = [(*self._container_of(file, manifest_files.get(file)), "") for file in stopped]
-        self._end(*containers, wait=0, seconds=_WRITER_ENDS_SECONDS)
-        return tuple(map(_name, stopped))
+        self._stop_containers(*containers, kubelet_wait_seconds=0, grace_seconds=_WRITER_GRACE_SECONDS)
+        return tuple(map(_component_name, stopped))
 
     def lift_fence(self) -> tuple[str, ...]:
-        return self._bring_back(self._fenced)
+        return self._restore_pods(self._fenced)
 
     def start_writers(self) -> None:
-        self._bring_back(self._writers)
+        self._restore_pods(self._writers)
 
-    def _bring_back(self, files: Sequence[str]) -> tuple[str, ...]:
+    def _restore_pods(self, files: Sequence[str]) -> tuple[str, ...]:
         """Restore the manifests of previously running pods in reverse order, and return the component names."""
-        restored = self.visit.output(pod_scripts.RAN, self.recovery_dir, *reversed(files)).decode().splitlines()
+        restored = (
+            self.session.output(static_pod_scripts.LIST_PREVIOUSLY_ACTIVE, self.recovery_dir, *reversed(files))
+            .decode()
+            .splitlines()
+        )
         if restored:
             self._move_back(*restored)
-        manifest_files = self._find(*restored)
+        manifest_files = self._find_manifests(*restored)
         for file in restored:
             if file not in self._writers:
                 continue
             with suppress(NodeFault):  # the manifest counts as restored even if it is invalid
                 _, program = self._container_of(file, manifest_files.get(file))
-                self._have_taken_up(program, "")
-        return tuple(map(_name, restored))
+                self._wait_or_restart_kubelet(program, "")
+        return tuple(map(_component_name, restored))
 
     def writer_log(self, name: str) -> tuple[str, ...]:
-        file = next((file for file in self._fenced if _name(file) == name), None)
+        file = next((file for file in self._fenced if _component_name(file) == name), None)
         if file is None:
             return ()
-        container, _ = self._container_of(file, self._find(file).get(file))
-        return self.visit.log(pod_scripts.LOG, container)
+        container, _ = self._container_of(file, self._find_manifests(file).get(file))
+        return self.session.log(static_pod_scripts.LOG, container)
 
     def api_access(self) -> ApiAccess | None:
-        for file, (_, text) in self._find(*self._writers, "kube-apiserver.yaml").items():
+        for file, (_, text) in self._find_manifests(*self._writers, "kube-apiserver.yaml").items():
             server = describe_pod(file, text)
             if "kube-apiserver" not in (server.pod, server.program):
                 continue
-            result = self.visit.run(scripts.READ_HEAD, self._kubeconfig, str(_KUBECONFIG_BYTES))
-            if result.status != scripts.IS_ABSENT:
-                return ApiAccess(_url_of(server.settings, address=self._address), result.output)
+            result = self.session.run(scripts.READ_HEAD, self._kubeconfig, str(_KUBECONFIG_BYTES))
+            if result.status != scripts.EXIT_NOT_FOUND:
+                return ApiAccess(_api_server_url(server.settings, address=self._address), result.output)
         return None
 
     def stop(self) -> bool:
         previously_active, manifest_files = self._move_away(self._file, also_find=self._fenced)
         if self._file not in manifest_files:
             return bool(previously_active)
-        manifest = self._read(*manifest_files.pop(self._file))
+        manifest = self._parse_manifest(*manifest_files.pop(self._file))
         containers = [(manifest.container, manifest.program, manifest.signature)]
         for file, manifest_file in manifest_files.items():
             if manifest_file.path == f"{self.recovery_dir}/{file}":
                 with suppress(NodeFault):  # an unreadable manifest was already reported during fencing
                     containers.append((*self._container_of(file, manifest_file), ""))
-        self._end(*containers, wait=_KUBELET_ENDS_ETCD_SECONDS, seconds=_ETCD_ENDS_SECONDS)
+        self._stop_containers(
+            *containers, kubelet_wait_seconds=_KUBELET_STOP_SECONDS, grace_seconds=_ETCD_GRACE_SECONDS
+        )
         return bool(previously_active)
 
     def start(self, joins: Mapping[str, Sequence[str]] | None) -> None:
-        manifest_file = self._find(self._file).get(self._file)
+        manifest_file = self._find_manifests(self._file).get(self._file)
         if manifest_file is None:
-            raise self.visit.fault(
+            raise self.session.fault(
                 f"the pod manifest {self._file} was not found in {self._manifests_dir} or in the recovery "
-                f"directories {self._beside}/etcd-dr-*",
+                f"directories {self._parent_dir}/etcd-dr-*",
                 next_step=hint(
                     "Restore the pod manifest from a node backup or from a snapshot's companion files (manifests, "
                     "certificates and keys). Then run the same command again. To download the companion files, run:",
@@ -247,123 +261,127 @@ class StaticPodService(EtcdService):
                 ),
             )
         path, text = manifest_file
-        manifest = self._read(path, text)
+        manifest = self._parse_manifest(path, text)
         if PurePosixPath(path).parent != PurePosixPath(self._manifests_dir):
-            refuse_forced(manifest.launch, node=self.visit.node)
+            raise_if_forces_new_cluster(manifest.launch, node=self.session.node)
             if joins is not None:
-                self._put_joining(text, joins)
+                self._install_join_manifest(text, joins)
             self._move_back(self._file)
-        if self._have_taken_up(manifest.program, manifest.signature):
+        if self._wait_or_restart_kubelet(manifest.program, manifest.signature):
             return
-        result = self.visit.wait(scripts.AWAIT_THERE, manifest.program, manifest.signature)
-        if result.status == scripts.IS_ABSENT:
-            raise self.visit.fault(
+        result = self.session.run_polling(scripts.WAIT_FOR_PROCESS, manifest.program, manifest.signature)
+        if result.status == scripts.EXIT_NOT_FOUND:
+            raise self.session.fault(
                 "timed out waiting for the kubelet to start etcd",
                 next_step=hint(
                     "Check the kubelet log and the etcd container on the node:",
                     ShellCommand("journalctl -u kubelet -n 50"),
                     ShellCommand("crictl ps -a --name etcd"),
                 ),
-                context=self.visit.last_words(pod_scripts.LOG, manifest.container),
+                context=self.session.log_tail_context(static_pod_scripts.LOG, manifest.container),
             )
 
     def restore_launch(self) -> None:
-        self.visit.output(pod_scripts.RESTORE, *self._places(self._file))
+        self.session.output(static_pod_scripts.RESTORE_ORIGINAL_MANIFEST, *self._script_arguments(self._file))
 
-    def _put_joining(self, text: bytes, joins: Mapping[str, Sequence[str]]) -> None:
+    def _install_join_manifest(self, text: bytes, joins: Mapping[str, Sequence[str]]) -> None:
         """Replace the manifest in the recovery directory with a copy that makes etcd join the cluster."""
         try:
-            join_manifest = joining(text, joins)
+            join_manifest = manifest_for_join(text, joins)
         except ManifestUnreadable as error:
-            raise self.visit.fault(f"cannot configure etcd to join the cluster: {error}") from error
+            raise self.session.fault(f"cannot configure etcd to join the cluster: {error}") from error
         join_file = f"{self._file}.joining"
-        self.visit.write_file(f"{self.recovery_dir}/{join_file}", join_manifest, mode="600")
-        self.visit.output(pod_scripts.TAKE_PLACE, *self._places(self._file), join_file)
+        self.session.write_file(f"{self.recovery_dir}/{join_file}", join_manifest, mode="600")
+        self.session.output(static_pod_scripts.INSTALL_JOIN_MANIFEST, *self._script_arguments(self._file), join_file)
 
-    def _move_away(self, *files: str, also_find: Sequence[str] = ()) -> tuple[list[str], dict[str, _Located]]:
+    def _move_away(self, *files: str, also_find: Sequence[str] = ()) -> tuple[list[str], dict[str, _PodManifestFile]]:
         """Move manifests to the recovery directory.
 
         Returns the names of the files that were in place before the recovery, and the current path and contents of each
         manifest in `files` and `also_find`.
         """
-        directories = (self._manifests_dir, self._beside, self.recovery_dir)
-        probe = Probe(self.visit, is_for_doctor=False)
-        sections = probe.ask(pod_scripts.MOVE_AWAY, *directories, str(len(also_find)), *also_find, *files)
+        directories = (self._manifests_dir, self._parent_dir, self.recovery_dir)
+        probe = NodeProbe(self.session, is_for_doctor=False)
+        sections = probe.query(static_pod_scripts.MOVE_AWAY, *directories, str(len(also_find)), *also_find, *files)
         previously_active = [file for file, ran in zip(files, sections.lines("ran"), strict=True) if ran == "yes"]
-        return previously_active, _found(sections)
+        return previously_active, _parse_manifest_files(sections)
 
     def _move_back(self, *files: str) -> None:
         directories = (self._manifests_dir, self.recovery_dir)
-        result = self.visit.run(pod_scripts.MOVE_BACK, *directories, *files)
-        if result.status == scripts.IS_ABSENT:
-            raise self.visit.fault(
+        result = self.session.run(static_pod_scripts.MOVE_BACK, *directories, *files)
+        if result.status == scripts.EXIT_NOT_FOUND:
+            raise self.session.fault(
                 f"cannot find {', '.join(result.output.decode().splitlines())} in {self._manifests_dir} or in this "
                 "recovery's directory on the node",
                 next_step=hint(
                     "Another recovery may have moved the pod manifest. To search for the file, run on the node:",
-                    ShellCommand(f"ls {self._beside}/etcd-dr-*/"),
+                    ShellCommand(f"ls {self._parent_dir}/etcd-dr-*/"),
                 ),
             )
 
-    def _places(self, file: str) -> tuple[str, str, str]:
+    def _script_arguments(self, file: str) -> tuple[str, str, str]:
         return self._manifests_dir, file, self.recovery_dir
 
-    def _find(self, *files: str) -> dict[str, _Located]:
+    def _find_manifests(self, *files: str) -> dict[str, _PodManifestFile]:
         """Return the current path and contents of each manifest, omitting missing files."""
         if not files:
             return {}
-        probe = Probe(self.visit, is_for_doctor=False)
-        return _found(probe.ask(pod_scripts.FIND_MANIFESTS, self._manifests_dir, self._beside, *files))
+        probe = NodeProbe(self.session, is_for_doctor=False)
+        return _parse_manifest_files(
+            probe.query(static_pod_scripts.FIND_MANIFESTS, self._manifests_dir, self._parent_dir, *files)
+        )
 
     def _manifest(self) -> EtcdManifest | None:
         """Return etcd's manifest even if a recovery moved it, or None if it is missing.
 
         Raises NodeFault if the manifest is invalid.
         """
-        manifest_file = self._find(self._file).get(self._file)
-        return self._read(*manifest_file) if manifest_file is not None else None
+        manifest_file = self._find_manifests(self._file).get(self._file)
+        return self._parse_manifest(*manifest_file) if manifest_file is not None else None
 
-    def _read(self, path: str, text: bytes) -> EtcdManifest:
-        with self._readable(self._file):
-            return read_manifest(text, path=path, read_config=lambda name: self.visit.output(READ_CONFIG, name))
+    def _parse_manifest(self, path: str, text: bytes) -> EtcdManifest:
+        with self._translate_manifest_errors(self._file):
+            return read_manifest(text, path=path, read_config=lambda name: self.session.output(READ_CONFIG, name))
 
     @contextmanager
-    def _readable(self, file: str) -> Iterator[None]:
+    def _translate_manifest_errors(self, file: str) -> Iterator[None]:
         try:
             yield
         except ManifestUnreadable as error:
-            raise self.visit.fault(
+            raise self.session.fault(
                 f"cannot use {file}: {error}",
                 next_step=f"Compare {self._manifests_dir}/{file} with the same file on another control-plane node.",
             ) from error
 
-    def _have_taken_up(self, program: str, signature: str) -> bool:
+    def _wait_or_restart_kubelet(self, program: str, signature: str) -> bool:
         """Wait briefly for the program and return True if it starts. Otherwise, restart the kubelet and return False.
 
         The kubelet ignores changed manifests until it has reached an API server. It also backs off for up to five
         minutes after repeated crashes, even if the manifest was removed in the meantime (kuberuntime, doBackOff).
         """
-        short_session = replace(self.visit, until=min(self.visit.until, time.monotonic() + _TAKEN_UP_SECONDS))
-        if short_session.wait(scripts.AWAIT_THERE, program, signature).status != scripts.IS_ABSENT:
+        short_session = replace(self.session, until=min(self.session.until, time.monotonic() + _KUBELET_START_SECONDS))
+        if short_session.run_polling(scripts.WAIT_FOR_PROCESS, program, signature).status != scripts.EXIT_NOT_FOUND:
             return True
         # A restarted kubelet reports its pods to the API server before it starts them. Without etcd, that request
         # hangs, so stop the node's API server to unblock the kubelet.
         if signature:
-            self.visit.output(pod_scripts.STOP_CONTAINERS, *map(_name, self._writers))
+            self.session.output(static_pod_scripts.STOP_CONTAINERS, *map(_component_name, self._writers))
         self.restart_kubelet()
         return False
 
-    def _container_of(self, file: str, manifest_file: _Located | None) -> tuple[str, str]:
+    def _container_of(self, file: str, manifest_file: _PodManifestFile | None) -> tuple[str, str]:
         """Return the names of a pod's container and program."""
         if manifest_file is not None:
             if file in self._writers:
-                with self._readable(file):
-                    return program_of(manifest_file.text)
+                with self._translate_manifest_errors(file):
+                    return container_and_program(manifest_file.text)
             with suppress(ManifestUnreadable):
-                return program_of(manifest_file.text)
-        return _name(file), _name(file)
+                return container_and_program(manifest_file.text)
+        return _component_name(file), _component_name(file)
 
-    def _end(self, *containers: tuple[str, str, str], wait: int, seconds: int) -> None:
+    def _stop_containers(
+        self, *containers: tuple[str, str, str], kubelet_wait_seconds: int, grace_seconds: int
+    ) -> None:
         """Stop containers and wait until they have exited.
 
         Each container is given as its name, its program and an identifying flag, which may be empty. Containers that
@@ -371,8 +389,10 @@ class StaticPodService(EtcdService):
         down.
         """
         arguments = [word for container in containers for word in container]
-        result = self.visit.wait(pod_scripts.END_CONTAINERS, str(wait), str(seconds), *arguments)
-        if result.status != scripts.STILL_RUNS:
+        result = self.session.run_polling(
+            static_pod_scripts.STOP_CONTAINERS_AND_WAIT, str(kubelet_wait_seconds), str(grace_seconds), *arguments
+        )
+        if result.status != scripts.EXIT_STILL_RUNNING:
             return
         running = [line.split(" ") for line in result.output.decode().splitlines()]
         names = " and ".join(name for name, _, _ in running)
@@ -380,12 +400,12 @@ class StaticPodService(EtcdService):
         manual_command = (
             f"kill {' '.join(processes)}"
             if processes
-            else f"timeout 60 crictl stop --timeout {_ETCD_ENDS_SECONDS} $(crictl ps -q --name '^{running[0][0]}$')"
+            else f"timeout 60 crictl stop --timeout {_ETCD_GRACE_SECONDS} $(crictl ps -q --name '^{running[0][0]}$')"
         )
-        still_running = for_count(
+        still_running = singular_or_plural(
             len(running), "is still running after its manifest was", "are still running after their manifests were"
         )
-        raise self.visit.fault(
+        raise self.session.fault(
             f"{names} {still_running} moved aside",
             next_step=hint(
                 "etcd-dr could not stop the containers because crictl is missing or failed on the node. The kubelet "
@@ -398,7 +418,7 @@ class StaticPodService(EtcdService):
         )
 
 
-def _uids(probe: Probe, *programs: tuple[str, str] | None) -> tuple[str, ...]:
+def _read_process_uids(probe: NodeProbe, *programs: tuple[str, str] | None) -> tuple[str, ...]:
     """Return each program's user ID, "-" if it is not running, or an empty string if its state is unknown."""
     arguments = [word for program in programs for word in program or ("", "")]
     reported = probe.output(scripts.FIND_PROCESSES, *arguments).decode().split()
@@ -406,35 +426,35 @@ def _uids(probe: Probe, *programs: tuple[str, str] | None) -> tuple[str, ...]:
     return tuple(uid if program is not None else "" for uid, program in zip(uids, programs, strict=True))
 
 
-def _with_runtime(report: NodeReport, sections: Answers) -> NodeReport:
-    units = (unit_state(unit, sections.text(f"runtime:{unit}")) for unit in _RUNTIMES)
+def _with_runtime(report: NodeReport, sections: ScriptSections) -> NodeReport:
+    units = (parse_unit_state(unit, sections.text(f"runtime:{unit}")) for unit in _RUNTIMES)
     return replace(
         report,
-        kubelet=unit_state(KUBELET, sections.text("kubelet")),
+        kubelet=parse_unit_state(KUBELET, sections.text("kubelet")),
         kubelet_log=sections.lines("kubelet_log"),
         runtime_units=tuple(unit for unit in units if unit is not None and unit.exists),
-        containers=_containers(sections),
+        containers=_parse_containers(sections),
         log_tail=sections.lines("log") or sections.lines("crictl_log"),
     )
 
 
-def _containers(sections: Answers) -> Answer[tuple[ContainerStatus, ...]]:
+def _parse_containers(sections: ScriptSections) -> ProbeResult[tuple[ContainerStatus, ...]]:
     text = sections.text("containers")
     status = sections.status("containers")
     if text is None or status is None:
-        return Answer()
-    if status in _TIMED_OUT:
-        return Answer.failed(Failure(NodeUnreachable.code, "crictl timed out"))
+        return ProbeResult()
+    if status in _TIMEOUT_STATUSES:
+        return ProbeResult.failed(Failure(NodeUnreachable.code, "crictl timed out"))
     try:
         containers = json.loads(text)["containers"] if status == 0 else None
     except (ValueError, KeyError, TypeError):
         containers = None
     if not isinstance(containers, list):
         output_lines = (*sections.lines("containers"), *sections.lines("errors:containers"))
-        return Answer.failed(
+        return ProbeResult.failed(
             Failure(NodeFault.code, output_lines[-1].strip() if output_lines else f"crictl exited with status {status}")
         )
-    return Answer(tuple(_container_status(container) for container in containers if isinstance(container, dict)))
+    return ProbeResult(tuple(_container_status(container) for container in containers if isinstance(container, dict)))
 
 
 def _container_status(container: dict[str, Any]) -> ContainerStatus:
@@ -448,28 +468,28 @@ def _container_status(container: dict[str, Any]) -> ContainerStatus:
     )
 
 
-def _url_of(settings: Mapping[str, str], *, address: str) -> str:
+def _api_server_url(settings: Mapping[str, str], *, address: str) -> str:
     """Return the external URL of a kube-apiserver that runs with these flags."""
     advertised = settings.get("advertise-address", "")
-    host = advertised if advertised and advertised not in _EVERYWHERE else address
-    return f"https://{host_and_port(host, settings.get('secure-port') or _API_PORT)}"
+    host = advertised if advertised and advertised not in _WILDCARD_ADDRESSES else address
+    return f"https://{join_host_port(host, settings.get('secure-port') or _API_PORT)}"
 
 
-def _found(sections: Answers) -> dict[str, _Located]:
+def _parse_manifest_files(sections: ScriptSections) -> dict[str, _PodManifestFile]:
     """Parse the output of the `FIND_MANIFESTS` script into a mapping keyed by file name."""
     manifest_files = {}
-    for file, section in sections.below("at:"):
+    for file, section in sections.with_prefix("at:"):
         path, _, text = section.partition("\n")
-        manifest_files[file] = _Located(path, text.encode())
+        manifest_files[file] = _PodManifestFile(path, text.encode())
     return manifest_files
 
 
 def _program_of(file: str, text: bytes) -> str:
     try:
-        return program_of(text)[1]
+        return container_and_program(text)[1]
     except ManifestUnreadable:
-        return _name(file)
+        return _component_name(file)
 
 
-def _name(file: str) -> str:
+def _component_name(file: str) -> str:
     return file.removesuffix(".yaml").removesuffix(".yml").removesuffix(".json")

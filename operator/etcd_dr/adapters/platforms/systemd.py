@@ -26,24 +26,36 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import PurePosixPath
 
-from etcd_dr.adapters.etcd_settings import READ_CONFIG, ConfigFile, EtcdSettings, hidden_by, settings_in
+from etcd_dr.adapters.etcd_settings import (
+    READ_CONFIG,
+    EtcdConfigFile,
+    EtcdSettings,
+    parse_distribution_config,
+    wrapper_problem,
+)
 from etcd_dr.adapters.platforms import scripts
-from etcd_dr.adapters.platforms.examination import PRINT_VERSION, Probe, printed_version, unit_state, with_setup
+from etcd_dr.adapters.platforms.inspection import (
+    PRINT_VERSION,
+    NodeProbe,
+    parse_unit_state,
+    parse_version_output,
+    with_setup,
+)
 from etcd_dr.adapters.platforms.node import EtcdService, NodeGroup, open_over_ssh
-from etcd_dr.adapters.platforms.shell import Visit, checked
-from etcd_dr.adapters.programs import Completed
+from etcd_dr.adapters.platforms.shell import NodeSession, check_script_result
+from etcd_dr.adapters.programs import ProgramResult
 from etcd_dr.config.connections import ControlPlaneSection, SystemdSection
-from etcd_dr.domain.nodes.distributions import Server, server_started_by, with_settings
-from etcd_dr.domain.nodes.etcd import Launch, refuse_forced
+from etcd_dr.domain.nodes.distributions import DistributionServer, server_from_command, with_settings
+from etcd_dr.domain.nodes.etcd import LaunchConfig, raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 
 PROPERTIES = "LoadState,ActiveState,SubState,MainPID,User,Group,WorkingDirectory,ExecStart,Environment,EnvironmentFiles"
 _ARGV = re.compile(r"argv\[\]=(.*?) ; ignore_errors=")
-_REFERENCE = re.compile(r"\$\{(\w+)\}|\$(\w+)")
-_FILE = re.compile(r"(.+?) \(ignore_errors=(?:yes|no)\)")
-_JOIN_MARK = "zy-etcd-dr-join-"
+_VARIABLE_REFERENCE = re.compile(r"\$\{(\w+)\}|\$(\w+)")
+_ENVIRONMENT_FILE = re.compile(r"(.+?) \(ignore_errors=(?:yes|no)\)")
+_JOIN_DROP_IN_PREFIX = "zy-etcd-dr-join-"
 _SHOW = 'systemctl show -p "$2" -- "$1"\n'
 _CAT = 'systemctl cat -- "$1"\n'
 # Stops and fences a unit, and prints whether it was running. Arguments: UNIT RECOVERY_ID DROP_IN_DIR STATE_DIR.
@@ -72,7 +84,7 @@ while :; do
     inactive|failed) if [ "${{pid:-0}}" = 0 ]; then break; fi ;;
   esac
   seconds_left
-  if [ "$left" -le 0 ]; then exit {scripts.STILL_RUNS}; fi
+  if [ "$left" -le 0 ]; then exit {scripts.EXIT_STILL_RUNNING}; fi
   if [ "$left" -le 2 ] && [ -z "$killed" ]; then systemctl kill --signal=KILL -- "$1" || true; killed=1; fi
   pause
 done
@@ -82,7 +94,7 @@ cat -- "$ran"
 _START = f"""\
 rm -f -- "$3/$1.d/zz-etcd-dr-$2.conf"
 for other in "$3/$1.d"/zz-etcd-dr-*.conf; do
-  if [ -e "$other" ]; then printf '%s\\n' "$other"; exit {scripts.IN_THE_WAY}; fi
+  if [ -e "$other" ]; then printf '%s\\n' "$other"; exit {scripts.EXIT_CONFLICT}; fi
 done
 if [ -d "$3/$1.d" ]; then settle "$3/$1.d"; fi
 systemctl daemon-reload
@@ -94,16 +106,16 @@ while :; do
   pid=$(systemctl show -p MainPID --value -- "$1")
   if [ "${{pid:-0}}" != 0 ]; then break; fi
   seconds_left
-  if [ "$left" -le 0 ]; then exit {scripts.IS_ABSENT}; fi
+  if [ "$left" -le 0 ]; then exit {scripts.EXIT_NOT_FOUND}; fi
   pause
 done
 """
-_RAN = 'if [ -e "$4/$2/$1.ran" ]; then cat -- "$4/$2/$1.ran"; fi\n'
+_READ_PREVIOUS_STATE = 'if [ -e "$4/$2/$1.ran" ]; then cat -- "$4/$2/$1.ran"; fi\n'
 _UNFENCE = 'rm -f -- "$3/$1.d/zz-etcd-dr-$2.conf"; systemctl daemon-reload\n'
-_FORGET_JOINING = f"""\
-if [ -e "$3/$1.d/{_JOIN_MARK}$2.conf" ]; then
+_REMOVE_JOIN_DROP_IN = f"""\
+if [ -e "$3/$1.d/{_JOIN_DROP_IN_PREFIX}$2.conf" ]; then
   mkdir -p -- "$4/$2"
-  mv -f -- "$3/$1.d/{_JOIN_MARK}$2.conf" "$4/$2/$1.joined.conf"
+  mv -f -- "$3/$1.d/{_JOIN_DROP_IN_PREFIX}$2.conf" "$4/$2/$1.joined.conf"
   settle "$3/$1.d" "$4/$2"
   systemctl daemon-reload
 fi
@@ -113,9 +125,9 @@ _READ_SCRIPT = """\
 program=$(command -v -- "$1") || exit 0
 case $(head -c 2 -- "$program" | tr -d '\\000') in '#!') head -c 65536 -- "$program" ;; esac
 """
-_LOG = f'{scripts.JOURNAL}journal "$1" "$2"0 | {scripts.OWN_LINES}\n'
+_LOG = f'{scripts.JOURNAL}journal "$1" "$2"0 | {scripts.FILTER_LOG}\n'
 # Prints the active fences and the state of the units. Arguments: ETCD_UNIT DROP_IN_DIR PROPERTIES WRITER_UNIT...
-_LOOK = """\
+_INSPECT = """\
 section fences
 for file in "$2/"*.d/zz-etcd-dr-*.conf; do
   if [ -f "$file" ]; then printf '%s\\n' "$file"; fi
@@ -129,17 +141,17 @@ for unit in "$@"; do asked "writer:$unit" systemctl show -p "$properties" -- "$u
 
 
 @dataclass(frozen=True, slots=True)
-class Unit:
+class SystemdUnit:
     """The properties of a systemd unit, and its environment files in the order in which systemd reads them."""
 
     properties: Mapping[str, str]
     environment_files: tuple[str, ...]
 
     @classmethod
-    def parse(cls, shown: str) -> Unit:
+    def parse(cls, show_output: str) -> SystemdUnit:
         """Parse the output of `systemctl show`."""
-        pairs = [line.partition("=")[::2] for line in shown.splitlines() if "=" in line]
-        files = [_FILE.fullmatch(value) for name, value in pairs if name == "EnvironmentFiles"]
+        pairs = [line.partition("=")[::2] for line in show_output.splitlines() if "=" in line]
+        files = [_ENVIRONMENT_FILE.fullmatch(value) for name, value in pairs if name == "EnvironmentFiles"]
         return cls(dict(pairs), tuple(match[1] for match in files if match is not None))
 
     def get(self, name: str) -> str:
@@ -159,9 +171,9 @@ class Unit:
         """The unit's `user:group` in chown format, or an empty string if it runs as root by default."""
         return f"{self.get('User')}:{self.get('Group')}" if self.get("User") else ""
 
-    def server(self, environment_files: Iterable[str]) -> Server | None:
+    def server(self, environment_files: Iterable[str]) -> DistributionServer | None:
         """Return the Kubernetes distribution server that this unit starts, or None if it starts another program."""
-        server = server_started_by(self.command(self.environment(environment_files)))
+        server = server_from_command(self.command(self.environment(environment_files)))
         return replace(server, environment_files=self.environment_files) if server is not None else None
 
     def settings(self, environment_files: Iterable[str], *, script: bytes = b"") -> tuple[str, EtcdSettings]:
@@ -175,13 +187,13 @@ class Unit:
         program = command[0] if command else ""
         is_etcd = PurePosixPath(program).name == "etcd"
         if is_etcd:
-            uncertainty = hidden_by(program, script)
+            uncertainty = wrapper_problem(program, script)
         elif program:
             uncertainty = f"the unit runs {program} instead of running etcd directly"
         else:
             uncertainty = "the unit has no start command"
         variables = {name: value for name, value in environment.items() if name.startswith("ETCD_")}
-        return program, EtcdSettings(command[1:] if is_etcd else (), variables, hidden=uncertainty)
+        return program, EtcdSettings(command[1:] if is_etcd else (), variables, uncertainty=uncertainty)
 
     def environment(self, files: Iterable[str]) -> dict[str, str]:
         """Return the unit's variables, given the contents of its environment files."""
@@ -203,12 +215,12 @@ class Unit:
             if bare_variable is not None:  # systemd splits the value of a standalone $NAME into words
                 words += shlex.split(environment.get(bare_variable[1], ""))
             else:
-                words.append(_REFERENCE.sub(lambda match: environment.get(match[1] or match[2], ""), word))
+                words.append(_VARIABLE_REFERENCE.sub(lambda match: environment.get(match[1] or match[2], ""), word))
         return words
 
 
 def read_settings(
-    unit: Unit,
+    unit: SystemdUnit,
     read_files: Callable[[Iterable[str]], dict[str, str]],
     *,
     read_config: Callable[[str], bytes],
@@ -221,8 +233,8 @@ def read_settings(
     """
     files = read_files(unit.environment_files)
     if server := unit.server(files.values()):
-        server_configs = read_files([server.distribution.settings, f"{server.distribution.settings}.d/*.yaml"])
-        server = with_settings(server, map(settings_in, server_configs.values()))
+        server_configs = read_files([server.distribution.config_file, f"{server.distribution.config_file}.d/*.yaml"])
+        server = with_settings(server, map(parse_distribution_config, server_configs.values()))
         program = ""
         settings = EtcdSettings([f"--config-file={server.data_dir}/config"], {}, server=server)
     else:
@@ -232,7 +244,7 @@ def read_settings(
         program, settings = unit.settings(files.values(), script=script)
     if settings.config_file:
         path = _absolute(unit, settings.config_file)
-        config = ConfigFile.told(path, read_config(path))
+        config = EtcdConfigFile.from_script_output(path, read_config(path))
         # The distribution stores this file in the data directory, so it is lost along with the data.
         if server is not None and config.fault is not None and config.fault.is_missing:
             return program, EtcdSettings([f"--data-dir={server.data_dir}"], {}, server=server), files
@@ -241,7 +253,7 @@ def read_settings(
     return program, settings, files
 
 
-def launch_of(unit: Unit, settings: EtcdSettings, files: Mapping[str, str]) -> Launch | None:
+def resolve_launch(unit: SystemdUnit, settings: EtcdSettings, files: Mapping[str, str]) -> LaunchConfig | None:
     """Return etcd's startup configuration, or None if its data directory is unknown.
 
     Relative paths are resolved against the unit's working directory. `files` is passed to `EtcdSettings.launch`.
@@ -256,7 +268,7 @@ def launch_of(unit: Unit, settings: EtcdSettings, files: Mapping[str, str]) -> L
     )
 
 
-def _absolute(unit: Unit, path: str) -> str:
+def _absolute(unit: SystemdUnit, path: str) -> str:
     if path.startswith("/"):
         return path
     return f"{(unit.get('WorkingDirectory').lstrip('!-') or '/').rstrip('/')}/{path}"
@@ -276,7 +288,7 @@ def parse_environment_file(text: str) -> dict[str, str]:
     return variables
 
 
-def files_of(cat_output: str) -> dict[str, str]:
+def split_unit_files(cat_output: str) -> dict[str, str]:
     """Return the files that `systemctl cat` printed, by path."""
     lines_by_path: dict[str, list[str]] = {}
     lines: list[str] = []
@@ -288,14 +300,14 @@ def files_of(cat_output: str) -> dict[str, str]:
     return {path: "\n".join(text) for path, text in lines_by_path.items()}
 
 
-def exec_start_as_written(cat_output: str, *, without: str) -> str:
+def raw_exec_start(cat_output: str, *, exclude: str) -> str:
     """Return the last ExecStart value in `systemctl cat` output, ignoring files whose path contains `exclude`."""
     exec_start = ""
     is_included = True
     section = ""
     for line in cat_output.replace("\\\n", " ").splitlines():
         if line.startswith("# /"):
-            is_included = without not in line
+            is_included = exclude not in line
             section = ""
         elif line.startswith("["):
             section = line.strip()
@@ -304,34 +316,36 @@ def exec_start_as_written(cat_output: str, *, without: str) -> str:
     return exec_start
 
 
-def joining_drop_in(exec_start: str, flags: Sequence[str], *, environment_file: str | None) -> str:
+def format_join_drop_in(exec_start: str, flags: Sequence[str], *, environment_file: str | None) -> str:
     """Return a drop-in that appends flags to the start command and optionally adds an environment file."""
     lines = [
         "# Written by etcd-dr so that etcd joins an existing cluster. `etcd-dr recover abort` removes this file.",
         "[Service]",
     ]
     if flags:
-        lines += ["ExecStart=", f"ExecStart={' '.join([exec_start, *map(_quoted, flags)])}"]
+        lines += ["ExecStart=", f"ExecStart={' '.join([exec_start, *map(_quote, flags)])}"]
     if environment_file is not None:
         lines.append(f"EnvironmentFile={environment_file}")
     return "\n".join(lines) + "\n"
 
 
-def _quoted(word: str) -> str:
+def _quote(word: str) -> str:
     """Quote an argument for a unit file, escaping specifiers (%) and variable references ($)."""
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("$", "$$")
     return f'"{escaped}"'
 
 
 def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> NodeGroup:
-    return open_over_ssh(section, cancellation, make=lambda session, **_: SystemdService(session, section.systemd))
+    return open_over_ssh(
+        section, cancellation, create_service=lambda session, **_: SystemdService(session, section.systemd)
+    )
 
 
 @dataclass(frozen=True, slots=True)
-class _Started:
+class _UnitStartup:
     """A systemd unit with the program and etcd settings that it starts."""
 
-    unit: Unit
+    unit: SystemdUnit
     program: str
     settings: EtcdSettings
 
@@ -339,46 +353,48 @@ class _Started:
 class SystemdService(EtcdService):
     """Controls the etcd systemd unit on one node."""
 
-    def __init__(self, visit: Visit, settings: SystemdSection) -> None:
-        super().__init__(visit)
+    def __init__(self, session: NodeSession, settings: SystemdSection) -> None:
+        super().__init__(session)
         self._settings = settings
         self._unit = settings.unit
 
-    def read(self, probe: Probe) -> NodeReport:
-        report, startup = self._set_up(probe)
+    def inspect(self, probe: NodeProbe) -> NodeReport:
+        report, startup = self._inspect_unit(probe)
         if startup is not None:
             version = None
-            if startup.program and not startup.settings.hidden:
-                version = printed_version(probe.output(PRINT_VERSION, startup.program))
-            report = probe.with_data(replace(report, etcd_version=version), self.look_at_data)
+            if startup.program and not startup.settings.uncertainty:
+                version = parse_version_output(probe.output(PRINT_VERSION, startup.program))
+            report = probe.with_data(replace(report, etcd_version=version), self.inspect_data)
         return replace(report, log_tail=probe.log(_LOG, self._unit))
 
-    def _set_up(self, probe: Probe) -> tuple[NodeReport, _Started | None]:
+    def _inspect_unit(self, probe: NodeProbe) -> tuple[NodeReport, _UnitStartup | None]:
         """Return a node report and the unit's startup settings, which are None if the unit does not exist.
 
         Raises NodeError if systemd cannot be queried, unless the probe is for the `doctor` command.
         """
         arguments = self._unit, self._settings.drop_ins, f"{PROPERTIES},Result,NRestarts", *self._settings.writers
-        sections, report = probe.begin(_LOOK, *arguments)
+        sections, report = probe.start_report(_INSPECT, *arguments)
         if not probe.is_for_doctor:  # a writer whose state is unknown may still be running
             for section_name in ("unit", *(f"writer:{name}" for name in self._settings.writers)):
                 status = sections.status(section_name)
                 errors = sections.text(f"errors:{section_name}") or ""
-                checked(
-                    Completed(1 if status is None else status, errors=errors), node=self.visit.node, doing=report.place
+                check_script_result(
+                    ProgramResult(1 if status is None else status, errors=errors),
+                    node=self.session.node,
+                    description=report.location,
                 )
 
         show_output = sections.text("unit") or ""
-        unit = Unit.parse(show_output)
-        writers = [(name, Unit.parse(text)) for name, text in sections.below("writer:")]
+        unit = SystemdUnit.parse(show_output)
+        writers = [(name, SystemdUnit.parse(text)) for name, text in sections.with_prefix("writer:")]
         report = replace(
             report,
-            unit=unit_state(self._unit, show_output),
-            writers={_name(name): writer.main_pid != 0 for name, writer in writers if writer.exists},
+            unit=parse_unit_state(self._unit, show_output),
+            writers={_service_name(name): writer.main_pid != 0 for name, writer in writers if writer.exists},
         )
         if not unit.exists:
             reason = "" if probe.is_for_doctor else f"the unit {self._unit} does not exist"
-            return replace(report, why_unknown=reason), None
+            return replace(report, unknown_reason=reason), None
 
         program, settings, files = read_settings(
             unit,
@@ -386,16 +402,16 @@ class SystemdService(EtcdService):
             read_config=partial(probe.output, READ_CONFIG),
             read_script=partial(probe.output, _READ_SCRIPT),
         )
-        launch = launch_of(unit, settings, {**files_of(sections.text("written") or ""), **files})
+        launch = resolve_launch(unit, settings, {**split_unit_files(sections.text("written") or ""), **files})
         report = with_setup(replace(report, is_running=unit.main_pid != 0), settings, launch)
-        return report, _Started(unit, program, settings)
+        return report, _UnitStartup(unit, program, settings)
 
-    def runs(self) -> bool | None:
+    def is_running(self) -> bool | None:
         unit = self._show(self._unit)
         return unit.main_pid != 0 if unit.exists else None
 
-    def launch(self) -> tuple[Launch | None, str]:
-        report, startup = self._set_up(Probe(self.visit, is_for_doctor=False))
+    def read_launch(self) -> tuple[LaunchConfig | None, str]:
+        report, startup = self._inspect_unit(NodeProbe(self.session, is_for_doctor=False))
         return report.etcd, startup.unit.owner if startup is not None else ""
 
     def fence_writers(self) -> tuple[str, ...]:
@@ -405,92 +421,92 @@ class SystemdService(EtcdService):
                 continue
             was_running = self._stop(name)
             if was_running:
-                stopped.append(_name(name))
+                stopped.append(_service_name(name))
         return tuple(stopped)
 
     def lift_fence(self) -> tuple[str, ...]:
         restarted = []
         for name in reversed(self._settings.writers):
-            was_running = self.visit.output(_RAN, *self._places(name)).strip()
+            was_running = self.session.output(_READ_PREVIOUS_STATE, *self._script_arguments(name)).strip()
             if was_running == b"yes":
                 self._start(name)
-                restarted.append(_name(name))
+                restarted.append(_service_name(name))
             elif was_running == b"no":
-                self.visit.output(_UNFENCE, *self._places(name))
+                self.session.output(_UNFENCE, *self._script_arguments(name))
         return tuple(restarted)
 
     def writer_log(self, name: str) -> tuple[str, ...]:
-        unit = next((unit for unit in self._settings.writers if _name(unit) == name), None)
-        return self.visit.log(_LOG, unit) if unit is not None else ()
+        unit = next((unit for unit in self._settings.writers if _service_name(unit) == name), None)
+        return self.session.log(_LOG, unit) if unit is not None else ()
 
     def stop(self) -> bool:
         return self._stop(self._unit)
 
     def start(self, joins: Mapping[str, Sequence[str]] | None) -> None:
-        report, startup = self._set_up(Probe(self.visit, is_for_doctor=False))
+        report, startup = self._inspect_unit(NodeProbe(self.session, is_for_doctor=False))
         if startup is None:
-            raise self.visit.fault(report.problem)
+            raise self.session.fault(report.problem)
         if startup.unit.main_pid == 0:
-            refuse_forced(report.etcd, node=self.visit.node)
+            raise_if_forces_new_cluster(report.etcd, node=self.session.node)
             if joins is not None:
-                self._write_joining(startup.settings, joins)
+                self._write_join_drop_in(startup.settings, joins)
         self._start(self._unit)
 
     def restore_launch(self) -> None:
-        self.visit.output(_FORGET_JOINING, *self._places(self._unit))
+        self.session.output(_REMOVE_JOIN_DROP_IN, *self._script_arguments(self._unit))
 
-    def _write_joining(self, settings: EtcdSettings, joins: Mapping[str, Sequence[str]]) -> None:
+    def _write_join_drop_in(self, settings: EtcdSettings, joins: Mapping[str, Sequence[str]]) -> None:
         if settings.problem:
-            raise self.visit.fault(f"cannot configure etcd to join the cluster: {settings.problem}")
-        join_settings = settings.joining(joins)
-        cat_output = self.visit.output(_CAT, self._unit).decode(errors="replace")
+            raise self.session.fault(f"cannot configure etcd to join the cluster: {settings.problem}")
+        join_settings = settings.join_settings(joins)
+        cat_output = self.session.output(_CAT, self._unit).decode(errors="replace")
         environment_file = None
         if join_settings.environment:
-            environment_file = f"{self._settings.state_dir}/{self.visit.recovery_id}/{self._unit}.joining.env"
+            environment_file = f"{self._settings.state_dir}/{self.session.recovery_id}/{self._unit}.joining.env"
             body = "".join(f'{key}="{value}"\n' for key, value in join_settings.environment.items())
-            self.visit.write_file(environment_file, body.encode(), mode="644")
-        drop_in = joining_drop_in(
-            exec_start_as_written(cat_output, without=_JOIN_MARK),
+            self.session.write_file(environment_file, body.encode(), mode="644")
+        drop_in = format_join_drop_in(
+            raw_exec_start(cat_output, exclude=_JOIN_DROP_IN_PREFIX),
             join_settings.flags,
             environment_file=environment_file,
         )
-        path = f"{self._settings.drop_ins}/{self._unit}.d/{_JOIN_MARK}{self.visit.recovery_id}.conf"
-        self.visit.write_file(path, drop_in.encode(), mode="644")
+        path = f"{self._settings.drop_ins}/{self._unit}.d/{_JOIN_DROP_IN_PREFIX}{self.session.recovery_id}.conf"
+        self.session.write_file(path, drop_in.encode(), mode="644")
 
     def _stop(self, name: str) -> bool:
-        result = self.visit.wait(_STOP, *self._places(name))
-        if result.status == scripts.STILL_RUNS:
-            raise self.visit.fault(f"timed out waiting for {name} to stop", next_step=_look_there(name))
+        result = self.session.run_polling(_STOP, *self._script_arguments(name))
+        if result.status == scripts.EXIT_STILL_RUNNING:
+            raise self.session.fault(f"timed out waiting for {name} to stop", next_step=_check_unit_hint(name))
         return result.output.strip() == b"yes"
 
     def _start(self, name: str) -> None:
-        result = self.visit.wait(_START, *self._places(name))
-        if result.status == scripts.IN_THE_WAY:
-            raise self.visit.fault(
+        result = self.session.run_polling(_START, *self._script_arguments(name))
+        if result.status == scripts.EXIT_CONFLICT:
+            raise self.session.fault(
                 f"another recovery is preventing {name} from starting (drop-in file {result.output.decode().strip()})",
                 next_step=hint(
                     "Finish or abort the other recovery first. To find it, run:", ShellCommand("etcd-dr recover status")
                 ),
             )
-        if result.status == scripts.IS_ABSENT:
-            raise self.visit.fault(
+        if result.status == scripts.EXIT_NOT_FOUND:
+            raise self.session.fault(
                 f"{name} was started, but it has no running process",
-                next_step=_look_there(name),
-                context=self.visit.last_words(_LOG, self._unit),
+                next_step=_check_unit_hint(name),
+                context=self.session.log_tail_context(_LOG, self._unit),
             )
 
-    def _places(self, name: str) -> tuple[str, str, str, str]:
-        return name, self.visit.recovery_id, self._settings.drop_ins, self._settings.state_dir
+    def _script_arguments(self, name: str) -> tuple[str, str, str, str]:
+        return name, self.session.recovery_id, self._settings.drop_ins, self._settings.state_dir
 
-    def _show(self, name: str) -> Unit:
-        return Unit.parse(self.visit.output(_SHOW, name, PROPERTIES).decode(errors="replace"))
+    def _show(self, name: str) -> SystemdUnit:
+        return SystemdUnit.parse(self.session.output(_SHOW, name, PROPERTIES).decode(errors="replace"))
 
 
-def _name(unit: str) -> str:
+def _service_name(unit: str) -> str:
     return unit.removesuffix(".service")
 
 
-def _look_there(unit: str) -> str:
+def _check_unit_hint(unit: str) -> str:
     return hint(
         "Check the unit and its log on the node:",
         ShellCommand(f"systemctl status {unit}"),

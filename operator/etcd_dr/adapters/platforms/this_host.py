@@ -21,15 +21,15 @@ _SSH_PORT = "22"
 _SSH_CONFIG_SECONDS = 5.0
 
 
-class NodeShell(LocalShell):
+class LocalNodeShell(LocalShell):
     """A shell for the control-plane node on which etcd-dr itself is running."""
 
     # The data directories of all members are built from one hard-linked database. Streaming this member's directory,
     # as for any other node, keeps the running etcd from writing to the other members' copy.
-    is_here = False
+    can_copy_locally = False
 
     def __init__(self, node: str, *, address: str, cancellation: Cancellation) -> None:
-        super().__init__(node, place=f"this host {address}", cancellation=cancellation)
+        super().__init__(node, location=f"this host {address}", cancellation=cancellation)
 
 
 def open_shell(node: NodeSection, settings: SshSection, cancellation: Cancellation) -> Shell:
@@ -39,7 +39,7 @@ def open_shell(node: NodeSection, settings: SshSection, cancellation: Cancellati
         ssh = SshShell(node.name, address=address, settings=settings, cancellation=cancellation)
         if os.geteuid() != 0 or not leads_to_this_host(address, settings):
             return ssh
-    return NodeShell(node.name, address=address, cancellation=cancellation)
+    return LocalNodeShell(node.name, address=address, cancellation=cancellation)
 
 
 def leads_to_this_host(address: str, settings: SshSection) -> bool:

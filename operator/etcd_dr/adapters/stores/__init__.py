@@ -26,13 +26,13 @@ _PLAIN_KEY = re.compile(r"\w[\w.-]*(?:/\w[\w.-]*)*", re.ASCII)
 """Fast path for the keys that etcd-dr generates. A listing can contain tens of thousands of them."""
 
 
-def is_segment(text: str) -> bool:
+def is_valid_segment(text: str) -> bool:
     return (
         text[:1] not in ("", ".") and "/" not in text and text.isprintable() and len(text.encode()) <= MAX_SEGMENT_BYTES
     )
 
 
-def is_key(text: str, *, has_gaps: bool = False) -> bool:
+def is_valid_key(text: str, *, allow_empty_segments: bool = False) -> bool:
     """Return whether `text` is a valid object key.
 
     With `allow_empty_segments`, any segment except the last may be empty.
@@ -40,32 +40,32 @@ def is_key(text: str, *, has_gaps: bool = False) -> bool:
     if len(text) <= MAX_SEGMENT_BYTES and _PLAIN_KEY.fullmatch(text):
         return True
     *folders, name = text.split("/")
-    segments = [*filter(None, folders), name] if has_gaps else [*folders, name]
-    return all(map(is_segment, segments)) and len(text.encode()) <= MAX_KEY_BYTES
+    segments = [*filter(None, folders), name] if allow_empty_segments else [*folders, name]
+    return all(map(is_valid_segment, segments)) and len(text.encode()) <= MAX_KEY_BYTES
 
 
-def checked_key(key: str, *, store: str, has_gaps: bool = False) -> str:
+def validate_key(key: str, *, store: str, allow_empty_segments: bool = False) -> str:
     """Return `key` if it is valid, or raise StoreError with the URL `store` as its subject."""
-    if not is_key(key, has_gaps=has_gaps):
-        raise _refusal(key, store=store)
+    if not is_valid_key(key, allow_empty_segments=allow_empty_segments):
+        raise _invalid_key_error(key, store=store)
     return key
 
 
-def checked_prefix(prefix: str, *, store: str) -> str:
+def validate_prefix(prefix: str, *, store: str) -> str:
     """Return `prefix` if it is empty or a valid key with an optional trailing slash, or raise StoreError."""
-    if prefix and not is_key(prefix.removesuffix("/")):
-        raise _refusal(prefix, store=store)
+    if prefix and not is_valid_key(prefix.removesuffix("/")):
+        raise _invalid_key_error(prefix, store=store)
     return prefix
 
 
-def checked_folder(prefix: str, *, store: str) -> str:
+def validate_folder(prefix: str, *, store: str) -> str:
     """Return `prefix` if it is empty or a valid key followed by a slash, or raise StoreError."""
     if prefix and not prefix.endswith("/"):
-        raise _refusal(prefix, store=store)
-    return checked_prefix(prefix, store=store)
+        raise _invalid_key_error(prefix, store=store)
+    return validate_prefix(prefix, store=store)
 
 
-def _refusal(key: str, *, store: str) -> StoreError:
+def _invalid_key_error(key: str, *, store: str) -> StoreError:
     return StoreError(
         f"invalid object key {key[:120]!r}",
         subject=store,

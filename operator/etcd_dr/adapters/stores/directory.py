@@ -25,9 +25,9 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, NamedTuple, TypeVar
 
-from etcd_dr.adapters.stores import checked_folder, checked_key, checked_prefix, is_key, is_segment
-from etcd_dr.domain.layout import parse_time_text, time_text
-from etcd_dr.domain.text import count
+from etcd_dr.adapters.stores import is_valid_key, is_valid_segment, validate_folder, validate_key, validate_prefix
+from etcd_dr.domain.layout import format_compact_time, parse_compact_time
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import (
     ObjectExists,
     ObjectMissing,
@@ -53,7 +53,7 @@ class _ErrnoMapping(NamedTuple):
     next_step: str
 
 
-_FAILURES = (
+_ERRNO_MAPPINGS = (
     _ErrnoMapping(
         {errno.ENOSPC, errno.EDQUOT, errno.EFBIG},
         StoreFull,
@@ -115,16 +115,16 @@ _FAILURES = (
 )
 """Error translations by errno. The last entry is the fallback."""
 
-_FOLDER = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
-_TRIES_AGAINST_CLEARING = 1000  # an attempt takes microseconds; four concurrent writers needed up to 16
+_DIRECTORY_FLAGS = os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC
+_MAX_CREATE_ATTEMPTS = 1000  # an attempt takes microseconds; four concurrent writers needed up to 16
 T = TypeVar("T")
 CHUNK_BYTES = 1024 * 1024
 # O_NONBLOCK prevents open() from blocking on a named pipe.
-_READ = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
-_CREATE = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
+_READ_FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_CLOEXEC | os.O_NONBLOCK
+_CREATE_FLAGS = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_NOFOLLOW | os.O_CLOEXEC
 _NO_HARD_LINKS = {errno.EPERM, errno.ENOTSUP, errno.EOPNOTSUPP, errno.ENOSYS, errno.EMLINK}
 _UPLOADS = ".uploads"
-_HIDDEN_PATH = re.compile(r"\.uploads/(?P<key>.+)~(?P<token>(?P<begun_at>\d{8}T\d{6}Z)-[0-9a-f]{12})", re.ASCII)
+_STAGING_PATH = re.compile(r"\.uploads/(?P<key>.+)~(?P<token>(?P<begun_at>\d{8}T\d{6}Z)-[0-9a-f]{12})", re.ASCII)
 
 
 class FileTree:
@@ -141,17 +141,17 @@ class FileTree:
         return f"file://{self.root}/{key}"
 
     @contextmanager
-    def translating(self, key: str = "") -> Iterator[None]:
+    def translate_errors(self, key: str = "") -> Iterator[None]:
         """Convert an OSError raised in the `with` block to a StoreError for `key`."""
         try:
             yield
         except OSError as error:
-            raise self.translated(error, key) from error
+            raise self.to_store_error(error, key) from error
 
-    def translated(self, error: OSError, key: str) -> StoreError:
+    def to_store_error(self, error: OSError, key: str) -> StoreError:
         """Convert an OSError to a StoreError. The caller must first handle an ENOENT that means a missing object."""
         number = error.errno or 0
-        mapping = next((mapping for mapping in _FAILURES if number in mapping.errnos), _FAILURES[-1])
+        mapping = next((mapping for mapping in _ERRNO_MAPPINGS if number in mapping.errnos), _ERRNO_MAPPINGS[-1])
         return mapping.error_type(
             f"{mapping.message}: {error.strerror or error}",
             subject=self.url(key),
@@ -160,7 +160,7 @@ class FileTree:
         )
 
     @contextmanager
-    def opened(self, folders: Sequence[str], *, create: bool = False) -> Iterator[int]:
+    def open_directory(self, folders: Sequence[str], *, create: bool = False) -> Iterator[int]:
         """Open a directory and yield its file descriptor. An empty path opens the root.
 
         Raises StoreMisconfigured if the root does not exist, and OSError for other failures.
@@ -168,20 +168,20 @@ class FileTree:
         folder = self._open_root()
         try:
             for segment in folders:
-                child = _open_below(folder, segment, create=create)
+                child = _open_subdirectory(folder, segment, create=create)
                 os.close(folder)
                 folder = child
             yield folder
         finally:
             os.close(folder)
 
-    def make(self, path: Sequence[str], action: Callable[[int, str], T]) -> T:
+    def create_with_parents(self, path: Sequence[str], action: Callable[[int, str], T]) -> T:
         """Create the parent directories of `path`, and return `action(parent_descriptor, name)`.
 
         The operation is retried if another process removes a parent directory concurrently.
         """
-        for _ in range(_TRIES_AGAINST_CLEARING):
-            with contextlib.suppress(FileNotFoundError), self.opened(path[:-1], create=True) as folder:
+        for _ in range(_MAX_CREATE_ATTEMPTS):
+            with contextlib.suppress(FileNotFoundError), self.open_directory(path[:-1], create=True) as folder:
                 return action(folder, path[-1])
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
 
@@ -190,12 +190,12 @@ class FileTree:
 
         Raises FileNotFoundError if it is missing.
         """
-        with self.opened(path[:-1]) as folder:
+        with self.open_directory(path[:-1]) as folder:
             os.unlink(path[-1], dir_fd=folder)
             sync_folder(folder)
         for depth in range(len(path) - 1, 0, -1):
             try:
-                with self.opened(path[: depth - 1]) as folder:
+                with self.open_directory(path[: depth - 1]) as folder:
                     os.rmdir(path[depth - 1], dir_fd=folder)
             except OSError:  # the directory is not empty, was already removed, or is a mount point
                 return
@@ -204,36 +204,36 @@ class FileTree:
         """Yield the files whose keys start with `prefix`, sorted by key."""
         parent_prefix = prefix[: prefix.rfind("/") + 1]
         try:
-            with self.opened(parent_prefix.split("/")[:-1]) as folder:
-                yield from self._below(folder, parent_prefix, prefix[len(parent_prefix) :], on_omitted)
+            with self.open_directory(parent_prefix.split("/")[:-1]) as folder:
+                yield from self._walk_directory(folder, parent_prefix, prefix[len(parent_prefix) :], on_omitted)
         except OSError as error:
-            self._raise_unless_gone(error, parent_prefix)
+            self._raise_unless_missing(error, parent_prefix)
 
-    def _below(
+    def _walk_directory(
         self, folder: int, parent_prefix: str, name_prefix: str, on_omitted: OnOmitted | None
     ) -> Iterator[StoreEntry]:
         def omit(name: str) -> None:
             if on_omitted is not None and name.startswith(name_prefix):
                 on_omitted(parent_prefix + name)
 
-        for name, file_stat in _entries(folder, omit):
+        for name, file_stat in _list_entries(folder, omit):
             if not name.startswith(name_prefix):
                 continue
             if file_stat is not None:
-                yield stored_file(parent_prefix + name, file_stat)
+                yield entry_from_stat(parent_prefix + name, file_stat)
                 continue
             try:
-                child = _open_below(folder, name[:-1], create=False)
+                child = _open_subdirectory(folder, name[:-1], create=False)
                 try:
-                    yield from self._below(child, parent_prefix + name, "", on_omitted)
+                    yield from self._walk_directory(child, parent_prefix + name, "", on_omitted)
                 finally:
                     os.close(child)
             except OSError as error:
-                self._raise_unless_gone(error, parent_prefix + name)
+                self._raise_unless_missing(error, parent_prefix + name)
 
     def _open_root(self) -> int:
         try:
-            return os.open(self.root, _FOLDER)
+            return os.open(self.root, _DIRECTORY_FLAGS)
         except FileNotFoundError as error:  # do not create the root, because a mount may have failed
             raise StoreMisconfigured(
                 "the store directory does not exist",
@@ -253,13 +253,13 @@ class FileTree:
                 ),
             ) from error
 
-    def _raise_unless_gone(self, error: OSError, folder: str) -> None:
+    def _raise_unless_missing(self, error: OSError, folder: str) -> None:
         """Raise a StoreError unless the directory is missing, which only means that it has no objects."""
         if not isinstance(error, FileNotFoundError | NotADirectoryError):
-            raise self.translated(error, folder) from error  # report the failing directory, not the listed prefix
+            raise self.to_store_error(error, folder) from error  # report the failing directory, not the listed prefix
 
 
-def _entries(folder: int, omit: OnOmitted = lambda _: None) -> list[tuple[str, os.stat_result | None]]:
+def _list_entries(folder: int, omit: OnOmitted = lambda _: None) -> list[tuple[str, os.stat_result | None]]:
     """Return a (name, stat result) pair for each directory entry, sorted in key order.
 
     For a subdirectory, the stat result is None and the name has a trailing slash, so that `a-b` sorts before `a/b`.
@@ -270,7 +270,7 @@ def _entries(folder: int, omit: OnOmitted = lambda _: None) -> list[tuple[str, o
             name = entry.name
             if name in ("lost+found", _UPLOADS):
                 continue
-            if not is_segment(name):
+            if not is_valid_segment(name):
                 omit(name)
             elif entry.is_dir(follow_symlinks=False):
                 listing.append((f"{name}/", None))
@@ -285,7 +285,7 @@ def _entries(folder: int, omit: OnOmitted = lambda _: None) -> list[tuple[str, o
     return listing
 
 
-def stored_file(key: str, file_stat: os.stat_result) -> StoreEntry:
+def entry_from_stat(key: str, file_stat: os.stat_result) -> StoreEntry:
     return StoreEntry(key, file_stat.st_size, datetime.fromtimestamp(file_stat.st_mtime_ns / 1e9, UTC))
 
 
@@ -298,8 +298,8 @@ def sync_folder(folder: int) -> None:
             raise
 
 
-def _open_below(folder: int, segment: str, *, create: bool) -> int:
-    flags = _FOLDER | os.O_NOFOLLOW
+def _open_subdirectory(folder: int, segment: str, *, create: bool) -> int:
+    flags = _DIRECTORY_FLAGS | os.O_NOFOLLOW
     try:
         return os.open(segment, flags, dir_fd=folder)
     except FileNotFoundError:
@@ -328,11 +328,11 @@ class DirectoryObjectStore(FileTree):
         self._clock = clock
         self._tokens = tokens
         self._prefix = prefix
-        self._probing = threading.Lock()
+        self._probe_lock = threading.Lock()
         self._guarantees: StoreGuarantees | None = None
 
     def guarantees(self) -> StoreGuarantees:
-        with self._probing:
+        with self._probe_lock:
             if self._guarantees is None:
                 self._guarantees = self._probe()
             return self._guarantees
@@ -357,17 +357,19 @@ class DirectoryObjectStore(FileTree):
         finally:
             upload.abort()
         path = [*key.split("/")[:-1], f".write-check-{self._tokens.token()}"]
-        with self.translating(key):
-            os.close(self.make(path, lambda folder, name: os.open(name, _CREATE, 0o600, dir_fd=folder)))
+        with self.translate_errors(key):
+            os.close(
+                self.create_with_parents(path, lambda folder, name: os.open(name, _CREATE_FLAGS, 0o600, dir_fd=folder))
+            )
             self.remove(path)
 
     def begin_upload(self, key: str) -> DirectoryUpload:
-        checked_key(key, store=self.url())
+        validate_key(key, store=self.url())
         has_links = self.guarantees().put_if_absent
         return DirectoryUpload(self, key, token=self._new_token(), has_links=has_links)
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
-        with self._opened(key) as (descriptor, entry):
+        with self._open_object(key) as (descriptor, entry):
             if entry.size_bytes > limit_bytes:
                 raise StoreError(
                     f"the object is too large ({entry.size_bytes} bytes, expected at most {limit_bytes})",
@@ -377,54 +379,54 @@ class DirectoryObjectStore(FileTree):
                         ShellCommand(f"head -c 200 {quote(str(self.root / key))}"),
                     ),
                 )
-            return b"".join(self._chunks(descriptor, entry))
+            return b"".join(self._read_chunks(descriptor, entry))
 
     @contextmanager
     def read(self, key: str) -> Iterator[Iterator[bytes]]:
-        with self._opened(key) as (descriptor, entry):
-            yield self._chunks(descriptor, entry)
+        with self._open_object(key) as (descriptor, entry):
+            yield self._read_chunks(descriptor, entry)
 
     def head(self, key: str) -> StoreEntry:
-        with self._opened(key) as (_, entry):
+        with self._open_object(key) as (_, entry):
             return entry
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
-        yield from self.walk(checked_prefix(prefix, store=self.url()), on_omitted)
+        yield from self.walk(validate_prefix(prefix, store=self.url()), on_omitted)
 
     def list_folders(self, prefix: str) -> Iterator[str]:
-        checked_folder(prefix, store=self.url())
+        validate_folder(prefix, store=self.url())
         try:
-            with self.opened(prefix.split("/")[:-1]) as folder:
-                names = [name for name, file_stat in _entries(folder) if file_stat is None]
+            with self.open_directory(prefix.split("/")[:-1]) as folder:
+                names = [name for name, file_stat in _list_entries(folder) if file_stat is None]
         except OSError as error:
-            self._raise_unless_gone(error, prefix)
+            self._raise_unless_missing(error, prefix)
             return
         yield from (name[:-1] for name in names if next(self.walk(prefix + name), None))
 
     def delete(self, key: str) -> None:
-        checked_key(key, store=self.url())
+        validate_key(key, store=self.url())
         missing = (FileNotFoundError, NotADirectoryError, IsADirectoryError)
-        with self.translating(key), contextlib.suppress(*missing):
+        with self.translate_errors(key), contextlib.suppress(*missing):
             self.remove(key.split("/"))
 
     def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
-        checked_prefix(prefix, store=self.url())
-        with self.translating(prefix):
+        validate_prefix(prefix, store=self.url())
+        with self.translate_errors(prefix):
             for entry in self.walk(f"{_UPLOADS}/{prefix}"):
-                upload = _parse_hidden_path(entry.key)
+                upload = _parse_staging_path(entry.key)
                 if upload is not None:
                     yield upload
 
     def abort_unfinished(self, upload: UnfinishedUpload) -> None:
-        path = _hidden_path(checked_key(upload.key, store=self.url()), upload.token)
-        parsed = _parse_hidden_path("/".join(path))
+        path = _staging_path(validate_key(upload.key, store=self.url()), upload.token)
+        parsed = _parse_staging_path("/".join(path))
         if parsed is None or (parsed.key, parsed.token) != (upload.key, upload.token):
             raise StoreError(
                 f"invalid upload ID {upload.token[:80]!r} for this store",
                 subject=self.url(upload.key),
                 next_step="List the incomplete uploads again to get a valid upload ID.",
             )
-        with self.translating(upload.key), contextlib.suppress(FileNotFoundError):
+        with self.translate_errors(upload.key), contextlib.suppress(FileNotFoundError):
             self.remove(path)
 
     def presign(self, key: str, *, seconds: int) -> PresignedUrl:  # noqa: ARG002 - required by `ObjectStore`
@@ -434,43 +436,43 @@ class DirectoryObjectStore(FileTree):
         """Do nothing, because no files stay open between calls."""
 
     def _new_token(self) -> str:
-        return f"{time_text(self._clock.now())}-{self._tokens.token()}"
+        return f"{format_compact_time(self._clock.now())}-{self._tokens.token()}"
 
     @contextmanager
-    def _opened(self, key: str) -> Iterator[tuple[int, StoreEntry]]:
+    def _open_object(self, key: str) -> Iterator[tuple[int, StoreEntry]]:
         """Yield an object's file descriptor and metadata. Raises ObjectMissing unless it is a regular file."""
-        *parents, name = checked_key(key, store=self.url()).split("/")
+        *parents, name = validate_key(key, store=self.url()).split("/")
         try:
-            with self.opened(parents) as folder:
-                descriptor = os.open(name, _READ, dir_fd=folder)
+            with self.open_directory(parents) as folder:
+                descriptor = os.open(name, _READ_FLAGS, dir_fd=folder)
         except OSError as error:
             if error.errno in {errno.ENOENT, errno.ENOTDIR, errno.ELOOP, errno.ENXIO}:
-                raise self._missing(key) from error
-            raise self.translated(error, key) from error
+                raise self._missing_error(key) from error
+            raise self.to_store_error(error, key) from error
         try:
             file_stat = os.fstat(descriptor)
             if not stat.S_ISREG(file_stat.st_mode):
-                raise self._missing(key)
-            yield descriptor, stored_file(key, file_stat)
+                raise self._missing_error(key)
+            yield descriptor, entry_from_stat(key, file_stat)
         finally:
             os.close(descriptor)
 
-    def _missing(self, key: str) -> ObjectMissing:
+    def _missing_error(self, key: str) -> ObjectMissing:
         return ObjectMissing(
             "the object does not exist",
             subject=self.url(key),
             next_step=hint("List the available snapshots:", ShellCommand("etcd-dr snapshot list")),
         )
 
-    def _chunks(self, descriptor: int, entry: StoreEntry) -> Iterator[bytes]:
+    def _read_chunks(self, descriptor: int, entry: StoreEntry) -> Iterator[bytes]:
         """Yield exactly `entry.size_bytes` bytes. Raises StoreError if the file is truncated during the read."""
         remaining = entry.size_bytes
         while remaining:
-            with self.translating(entry.key):
+            with self.translate_errors(entry.key):
                 chunk = os.read(descriptor, min(remaining, CHUNK_BYTES))
             if not chunk:
                 raise StoreError(
-                    f"the file was truncated while it was being read ({count(remaining, 'byte')} missing)",
+                    f"the file was truncated while it was being read ({format_count(remaining, 'byte')} missing)",
                     subject=self.url(entry.key),
                     next_step="Check whether another process is writing to the store directory, then try again.",
                 )
@@ -481,15 +483,15 @@ class DirectoryObjectStore(FileTree):
         """Test whether the file system supports hard links by linking a temporary file."""
         key = f"{self._prefix}/probe".lstrip("/")
         upload = DirectoryUpload(self, key, token=self._new_token(), has_links=True)
-        *parents, first = upload.hidden_path
-        second = _hidden_path(key, self._new_token())[-1]
+        *parents, first = upload.staging_path
+        second = _staging_path(key, self._new_token())[-1]
         try:
-            with self.opened(parents) as folder:
+            with self.open_directory(parents) as folder:
                 os.link(first, second, src_dir_fd=folder, dst_dir_fd=folder, follow_symlinks=False)
                 os.unlink(second, dir_fd=folder)
         except OSError as error:
             if error.errno not in _NO_HARD_LINKS:
-                raise self.translated(error, "") from error
+                raise self.to_store_error(error, "") from error
             return StoreGuarantees(
                 put_if_absent=False,
                 object_lock=False,
@@ -514,19 +516,19 @@ class DirectoryUpload:
     """
 
     def __init__(self, tree: FileTree, key: str, *, token: str, has_links: bool) -> None:
-        self.hidden_path = _hidden_path(key, token)
+        self.staging_path = _staging_path(key, token)
         self._tree = tree
         self._key = key
         self._has_links = has_links
-        with tree.translating(key):
-            self._descriptor = tree.make(
-                self.hidden_path, lambda folder, name: os.open(name, _CREATE, 0o600, dir_fd=folder)
+        with tree.translate_errors(key):
+            self._descriptor = tree.create_with_parents(
+                self.staging_path, lambda folder, name: os.open(name, _CREATE_FLAGS, 0o600, dir_fd=folder)
             )
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        self._need_open()
+        self._raise_if_closed()
         remaining = memoryview(data).cast("B")
-        with self._tree.translating(self._key):
+        with self._tree.translate_errors(self._key):
             while remaining:
                 remaining = remaining[os.write(self._descriptor, remaining) :]
 
@@ -535,25 +537,25 @@ class DirectoryUpload:
 
     def publish(self, *, replace: bool) -> StoreEntry:
         """Sync the file and move it into place. Raises ObjectExists if the key is in use and `replace` is False."""
-        self._need_open()
-        with self._tree.translating(self._key):
+        self._raise_if_closed()
+        with self._tree.translate_errors(self._key):
             os.fsync(self._descriptor)
             # Evict the file from the page cache, so that verification reads it from the disk.
             os.posix_fadvise(self._descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
-            entry = stored_file(self._key, os.fstat(self._descriptor))
+            entry = entry_from_stat(self._key, os.fstat(self._descriptor))
             self._close()
-            self._tree.make(self._key.split("/"), self._rename if replace else self._appear)
+            self._tree.create_with_parents(self._key.split("/"), self._rename if replace else self._publish_if_absent)
         with contextlib.suppress(OSError):  # the object is committed, and the sweep removes leftover files
-            self._tree.remove(self.hidden_path)
+            self._tree.remove(self.staging_path)
         return entry
 
     def abort(self) -> None:
         with contextlib.suppress(OSError):
             self._close()
         with contextlib.suppress(OSError, StoreError):
-            self._tree.remove(self.hidden_path)
+            self._tree.remove(self.staging_path)
 
-    def _need_open(self) -> None:
+    def _raise_if_closed(self) -> None:
         if self._descriptor < 0:
             raise StoreError(
                 "the upload was already completed or aborted",
@@ -567,31 +569,31 @@ class DirectoryUpload:
         if descriptor >= 0:
             os.close(descriptor)  # NFS may not report a full disk until the file is closed
 
-    def _appear(self, folder: int, name: str) -> None:
+    def _publish_if_absent(self, folder: int, name: str) -> None:
         """Move the file into place without overwriting. With link(2), only one concurrent writer can succeed."""
         if not self._has_links:
             if name in os.listdir(folder):
-                raise self._taken()
+                raise self._already_exists_error()
             self._rename(folder, name)
             return
-        *parents, staged_name = self.hidden_path
-        with self._tree.opened(parents) as source:
+        *parents, staged_name = self.staging_path
+        with self._tree.open_directory(parents) as source:
             try:
                 os.link(staged_name, name, src_dir_fd=source, dst_dir_fd=folder, follow_symlinks=False)
             except FileExistsError as error:
                 # If an NFS reply is lost, the retransmitted call fails with EEXIST although the link was created.
                 staged_stat = os.stat(staged_name, dir_fd=source, follow_symlinks=False)
                 if not os.path.samestat(staged_stat, os.stat(name, dir_fd=folder, follow_symlinks=False)):
-                    raise self._taken() from error
+                    raise self._already_exists_error() from error
         sync_folder(folder)
 
     def _rename(self, folder: int, name: str) -> None:
-        *parents, staged_name = self.hidden_path
-        with self._tree.opened(parents) as source:
+        *parents, staged_name = self.staging_path
+        with self._tree.open_directory(parents) as source:
             os.rename(staged_name, name, src_dir_fd=source, dst_dir_fd=folder)
         sync_folder(folder)
 
-    def _taken(self) -> ObjectExists:
+    def _already_exists_error(self) -> ObjectExists:
         return ObjectExists(
             "the object already exists and was not overwritten",
             subject=self._tree.url(self._key),
@@ -602,16 +604,18 @@ class DirectoryUpload:
         )
 
 
-def _hidden_path(key: str, token: str) -> tuple[str, ...]:
+def _staging_path(key: str, token: str) -> tuple[str, ...]:
     return _UPLOADS, *f"{key}~{token}".split("/")
 
 
-def _parse_hidden_path(path: str) -> UnfinishedUpload | None:
+def _parse_staging_path(path: str) -> UnfinishedUpload | None:
     """Parse the path of a staged upload, or return None if the path has a different format."""
-    match = _HIDDEN_PATH.fullmatch(path)
-    if match is None or not is_key(match["key"]):
+    match = _STAGING_PATH.fullmatch(path)
+    if match is None or not is_valid_key(match["key"]):
         return None
     try:
-        return UnfinishedUpload(key=match["key"], token=match["token"], begun_at=parse_time_text(match["begun_at"]))
+        return UnfinishedUpload(
+            key=match["key"], token=match["token"], started_at=parse_compact_time(match["begun_at"])
+        )
     except ValueError:
         return None

@@ -19,45 +19,50 @@ from grpclib.const import Status
 from grpclib.encoding.proto import ProtoCodec
 from grpclib.exceptions import GRPCError, ProtocolError, StreamTerminatedError
 
-from etcd_dr.adapters.connection_diagnosis import EXPIRY_FAULTS, HUNG_UP, fault_of, why_not
+from etcd_dr.adapters.connection_diagnosis import (
+    EXPIRY_FAULTS,
+    TLS_DISCONNECT_ERRORS,
+    classify_tls_error,
+    diagnose_connection,
+)
 from etcd_dr.adapters.loop_thread import LoopClosed, LoopThread
 from etcd_dr.adapters.talos.proto import common_pb2
-from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext, own_certificate, tls_context
+from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext, create_tls_context, parse_client_identity
 from etcd_dr.domain.nodes.talos import missing_role
-from etcd_dr.domain.text import one_line
+from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import AccessDenied, EtcdError, MemberTimeout, MemberUnreachable, TlsRefused
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock
 
-_DETAIL_LIMIT = 300
+_MAX_DETAIL_LENGTH = 300
 
 # Reason codes are matched by message text first and by status second. Talos reports etcd's errors with the status
 # UNKNOWN, because etcd's error type has no gRPC status.
-_SENTENCES = {
+_REASON_BY_MESSAGE = {
     "not supported for learner": "learner",
     "only available on control plane nodes": "worker",
     "no controlplane endpoints discovered yet": "no-endpoints",
 }
-_STATUSES = {
+_REASON_BY_STATUS = {
     Status.NOT_FOUND: "not-found",
     Status.ALREADY_EXISTS: "already-exists",
     Status.FAILED_PRECONDITION: "not-ready",
     Status.UNIMPLEMENTED: "unimplemented",
 }
-_NOT_OURS = hint(
+_WRONG_CLUSTER_HINT = hint(
     "The talosconfig may belong to another cluster or an earlier installation, or the node may be in maintenance "
     "mode (not yet configured). Check the talosconfig:",
     ShellCommand("talosctl --talosconfig FILE config info"),
 )
 
-COMPARE_CLOCKS = hint(
+CLOCK_SKEW_HINT = hint(
     "Check for clock skew between this machine and the node:",
     ShellCommand("date -u"),
     ShellCommand("curl -skI https://NODE:10250 | grep -i ^date"),
 )
 """A hint for checking clock skew. It uses the kubelet's Date header, because talosctl would fail the same way."""
 
-_TLS = {
+_TLS_MESSAGES = {
     "name": (
         "the node's certificate is not valid for this address",
         "Use an address that is listed in the certificate, or add this address to the node's machine.certSANs.",
@@ -67,35 +72,35 @@ _TLS = {
         hint(
             "If the certificate has expired, create a new talosconfig (see `etcd-dr docs renew-a-talosconfig`). "
             "If it is still valid, the node's clock is wrong.",
-            COMPARE_CLOCKS,
+            CLOCK_SKEW_HINT,
         ),
     ),
-    "expired": ("the node's certificate has expired", COMPARE_CLOCKS),
-    "client-authority": ("the node does not trust the CA that signed the client certificate", _NOT_OURS),
-    "client-certificate": ("the node rejected the client certificate", _NOT_OURS),
+    "expired": ("the node's certificate has expired", CLOCK_SKEW_HINT),
+    "client-authority": ("the node does not trust the CA that signed the client certificate", _WRONG_CLUSTER_HINT),
+    "client-certificate": ("the node rejected the client certificate", _WRONG_CLUSTER_HINT),
     "not-tls": (
         "the port does not use TLS",
         "The Talos API listens on port 50000. Check the address, and check whether a proxy is in front of the node.",
     ),
-    "authority": ("the node's certificate is not signed by the CA in the talosconfig", _NOT_OURS),
-    "handshake": ("TLS handshake failed", _NOT_OURS),
+    "authority": ("the node's certificate is not signed by the CA in the talosconfig", _WRONG_CLUSTER_HINT),
+    "handshake": ("TLS handshake failed", _WRONG_CLUSTER_HINT),
 }
 """The message and hint for each result of `classify_tls_error`. Unlisted results use the `authority` entry."""
 T = TypeVar("T")
 _BYTES_TAG = 0x12  # field 2, length-delimited
 _DIAGNOSIS_SECONDS = 3.0
-_HANG_UP_SECONDS = 1.0
+_CLOSE_SECONDS = 1.0
 _DIAL_SECONDS = 3.0
-FAILURES = (GRPCError, LoopClosed, OSError, StreamTerminatedError, ProtocolError, EOFError)
+CALL_ERRORS = (GRPCError, LoopClosed, OSError, StreamTerminatedError, ProtocolError, EOFError)
 """The exceptions that a failed call can raise. OSError includes TimeoutError."""
 
 
-def detail_of(error: GRPCError) -> str:
+def error_detail(error: GRPCError) -> str:
     """Return the node's error message as one truncated line, which may be empty."""
-    return one_line(error.message or "")[:_DETAIL_LIMIT]
+    return collapse_whitespace(error.message or "")[:_MAX_DETAIL_LENGTH]
 
 
-def translate(
+def translate_error(
     error: BaseException, *, call: str, address: str, seconds: float, roles: Sequence[str], is_sensitive: bool = False
 ) -> EtcdError:
     """Convert a timeout, a gRPC error or a connection failure to an EtcdError."""
@@ -111,23 +116,25 @@ def translate(
             context={"call": call, "deadline_seconds": seconds, "reason": "deadline"},
         )
     if isinstance(error, GRPCError):
-        return _from_answer(error, call, address, roles, is_sensitive=is_sensitive)
-    if isinstance(error, ssl.SSLError) and not isinstance(error, HUNG_UP):
-        return _from_tls(error, call, address)
+        return _translate_grpc_error(error, call, address, roles, is_sensitive=is_sensitive)
+    if isinstance(error, ssl.SSLError) and not isinstance(error, TLS_DISCONNECT_ERRORS):
+        return _translate_tls_error(error, call, address)
     detail = str(error) or type(error).__name__
     if isinstance(error, OSError) and error.strerror:
         detail = error.strerror
     return MemberUnreachable(
-        f"{call} request failed: connection error: {detail[:_DETAIL_LIMIT]}",
+        f"{call} request failed: connection error: {detail[:_MAX_DETAIL_LENGTH]}",
         subject=address,
         next_step="If the node is up, check that port 50000 is reachable from this machine. Use the node's own "
         "address, not a load balancer or the VIP. The VIP is unavailable when etcd loses quorum.",
-        context={"call": call, "detail": detail[:_DETAIL_LIMIT]},
+        context={"call": call, "detail": detail[:_MAX_DETAIL_LENGTH]},
     )
 
 
-def _from_answer(error: GRPCError, call: str, address: str, roles: Sequence[str], *, is_sensitive: bool) -> EtcdError:
-    detail = detail_of(error)
+def _translate_grpc_error(
+    error: GRPCError, call: str, address: str, roles: Sequence[str], *, is_sensitive: bool
+) -> EtcdError:
+    detail = error_detail(error)
     status = error.status
     context = {"call": call, "grpc_status": status.name, "detail": detail}
     if status is Status.PERMISSION_DENIED and "not authorized" in detail:
@@ -163,17 +170,17 @@ def _from_answer(error: GRPCError, call: str, address: str, roles: Sequence[str]
             "Try again when the node is available. To check its status, run:", ShellCommand("etcd-dr doctor")
         )
     else:
-        matched_reason = next((reason for substring, reason in _SENTENCES.items() if substring in detail), None)
-        context["reason"] = matched_reason or _STATUSES.get(status, "refused")
+        matched_reason = next((reason for substring, reason in _REASON_BY_MESSAGE.items() if substring in detail), None)
+        context["reason"] = matched_reason or _REASON_BY_STATUS.get(status, "refused")
     return error_class(f"{call} request failed: {message}", subject=address, next_step=next_step, context=context)
 
 
-def _from_tls(error: ssl.SSLError, call: str, address: str) -> TlsRefused:
+def _translate_tls_error(error: ssl.SSLError, call: str, address: str) -> TlsRefused:
     detail = str(getattr(error, "verify_message", "") or error.reason or error)
-    fault = fault_of(error)
-    reason = fault if fault in _TLS else "authority"
-    message, next_step = _TLS[reason]
-    context: dict[str, str | bool] = {"call": call, "reason": reason, "detail": detail[:_DETAIL_LIMIT]}
+    fault = classify_tls_error(error)
+    reason = fault if fault in _TLS_MESSAGES else "authority"
+    message, next_step = _TLS_MESSAGES[reason]
+    context: dict[str, str | bool] = {"call": call, "reason": reason, "detail": detail[:_MAX_DETAIL_LENGTH]}
     if reason in EXPIRY_FAULTS:
         context["certificate_expired"] = True
     return TlsRefused(
@@ -193,10 +200,10 @@ class RawChunkCodec(ProtoCodec):
     """A protobuf codec that also supports the `RawChunk` response type."""
 
     def decode(self, data: bytes, message_type: Any) -> Any:
-        return chunk_of(data) if message_type is RawChunk else super().decode(data, message_type)
+        return decode_chunk(data) if message_type is RawChunk else super().decode(data, message_type)
 
 
-def chunk_of(data: bytes) -> bytes:
+def decode_chunk(data: bytes) -> bytes:
     """Return the payload of a serialized `common.Data` message.
 
     Talos sends a snapshot in 1 KiB messages (pkg/chunker), so the cost per message limits throughput. A message that
@@ -214,7 +221,7 @@ def chunk_of(data: bytes) -> bytes:
             return data[3:]
     message = common_pb2.Data.FromString(data)
     if message.metadata.error:
-        raise ForwardedError(one_line(message.metadata.error))
+        raise ForwardedError(collapse_whitespace(message.metadata.error))
     return message.bytes
 
 
@@ -222,7 +229,7 @@ class NodeConnection:
     """A connection to one Talos node. It owns the gRPC channel and the event loop thread."""
 
     def __init__(
-        self, address: NodeAddress, context: TalosContext, *, clock: Clock, others: Sequence[NodeAddress] = ()
+        self, address: NodeAddress, context: TalosContext, *, clock: Clock, alternatives: Sequence[NodeAddress] = ()
     ) -> None:
         """Set up the connection without contacting the node.
 
@@ -230,13 +237,13 @@ class NodeConnection:
         ConfigError if the talosconfig is invalid.
         """
         self.address = address
-        self._others = tuple(others)
+        self._alternatives = tuple(alternatives)
         self.clock = clock
-        self.own = own_certificate(context)
-        self._tls = tls_context(context)
+        self.identity = parse_client_identity(context)
+        self._tls = create_tls_context(context)
         self.loop = LoopThread(f"talos {address}")
         self._channel: Channel | None = None
-        self._choosing = asyncio.Lock()
+        self._channel_lock = asyncio.Lock()
         self._is_closing = False
 
     @property
@@ -246,27 +253,27 @@ class NodeConnection:
 
     async def channel(self) -> Channel:
         """Return the channel, creating it on first use. Call this only in the event loop thread."""
-        async with self._choosing:
+        async with self._channel_lock:
             if self._channel is None:
-                if self._others:
-                    self.address = await _first_to_answer((self.address, *self._others))
+                if self._alternatives:
+                    self.address = await _first_reachable((self.address, *self._alternatives))
                 self._channel = Channel(self.address.host, self.address.port, ssl=self._tls, codec=RawChunkCodec())
             return self._channel
 
-    def ask(
-        self, call: str, make: Callable[[Channel], Awaitable[T]], *, seconds: float, is_sensitive: bool = False
+    def invoke(
+        self, call: str, send: Callable[[Channel], Awaitable[T]], *, seconds: float, is_sensitive: bool = False
     ) -> T:
         """Run `send` on the channel and wait for its result. Raises an EtcdError that mentions `call` on failure."""
 
         async def run_call() -> T:
-            return await make(await self.channel())
+            return await send(await self.channel())
 
         try:
             return self.loop.run(run_call(), seconds=seconds)
-        except FAILURES as error:
-            raise self.explain(error, call=call, seconds=seconds, is_sensitive=is_sensitive) from error
+        except CALL_ERRORS as error:
+            raise self.diagnose(error, call=call, seconds=seconds, is_sensitive=is_sensitive) from error
 
-    def explain(
+    def diagnose(
         self, error: BaseException, *, call: str, seconds: float = 0.0, is_sensitive: bool = False
     ) -> EtcdError:
         """Convert the exception from a failed call to an EtcdError.
@@ -282,10 +289,12 @@ class NodeConnection:
                     f"{call} request failed: the connection was closed", subject=str(self), context=context
                 )
             if not isinstance(error, ssl.SSLError):
-                diagnosis = why_not(self.address.host, self.address.port, self._tls, seconds=_DIAGNOSIS_SECONDS)
+                diagnosis = diagnose_connection(
+                    self.address.host, self.address.port, self._tls, seconds=_DIAGNOSIS_SECONDS
+                )
                 if diagnosis is not None and diagnosis.error is not None:
                     error = diagnosis.error
-            expires_at = self.own.certificate.not_after
+            expires_at = self.identity.certificate.not_after
             if self.clock.now() > expires_at and isinstance(error, ssl.SSLError | StreamTerminatedError):
                 return TlsRefused(
                     f"{call} request failed: the client certificate expired at {expires_at:%Y-%m-%d %H:%M} UTC",
@@ -298,8 +307,8 @@ class NodeConnection:
                     ),
                     context={"call": call, "reason": "client-expired", "certificate_expired": True},
                 )
-        return translate(
-            error, call=call, address=str(self), seconds=seconds, roles=self.own.roles, is_sensitive=is_sensitive
+        return translate_error(
+            error, call=call, address=str(self), seconds=seconds, roles=self.identity.roles, is_sensitive=is_sensitive
         )
 
     def close(self) -> None:
@@ -307,10 +316,10 @@ class NodeConnection:
         self._is_closing = True
         if self._channel is not None and not self.loop.is_stopped:
             with contextlib.suppress(LoopClosed, TimeoutError):
-                self.loop.run(self._hang_up(), seconds=_HANG_UP_SECONDS)
+                self.loop.run(self._close_channel(), seconds=_CLOSE_SECONDS)
         self.loop.stop()
 
-    async def _hang_up(self) -> None:
+    async def _close_channel(self) -> None:
         if self._channel is not None:
             self._channel.close()
         for task in asyncio.all_tasks() - {asyncio.current_task()}:
@@ -320,7 +329,7 @@ class NodeConnection:
         return self.address.forward_to or str(self.address)
 
 
-async def _first_to_answer(addresses: Sequence[NodeAddress]) -> NodeAddress:
+async def _first_reachable(addresses: Sequence[NodeAddress]) -> NodeAddress:
     """Return the address that accepts a TCP connection first.
 
     If all attempts fail, return the first address, so that the actual call reports the error.

@@ -14,7 +14,7 @@ from etcd_dr.domain.snapshots.manifest import MissingCompanion
 from etcd_dr.errors import ConfigError, EtcdError
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 from etcd_dr.ports.control_plane import TalosFleet
-from etcd_dr.ports.machine import GatheredFiles
+from etcd_dr.ports.files import GatheredFiles
 
 _CONFIG_CALL_SECONDS = 5.0
 _CONFIG_PATH = "/system/state/config.yaml"  # the path on the STATE partition
@@ -43,13 +43,13 @@ class MachineConfigs:
             body = b""
             reason = "the node has no machine configuration"
             try:
-                body = _machine_config(self.fleet, address)
+                body = _read_machine_config(self.fleet, address)
             except (EtcdError, ConfigError) as error:
                 reason = error.message
             if body and (len(body) > remaining_bytes or len(files) >= limits.files):
                 body = b""
                 reason = "the size or count limit for companion files was exceeded"
-            host = _host_of(address)
+            host = _companion_host(address)
             if body:
                 files.append(CompanionFile(companion_name(host, _CONFIG_PATH), 0o600, body))
                 remaining_bytes -= len(body)
@@ -58,13 +58,13 @@ class MachineConfigs:
         return GatheredFiles(tuple(files), tuple(missing))
 
 
-def _host_of(address: str) -> str:
+def _companion_host(address: str) -> str:
     """Return the host of an address for use in a companion file name. IPv6 colons become hyphens."""
     host = address.rpartition(":")[0] if address.count(":") == 1 or address.startswith("[") else address
     return re.sub(r"[^A-Za-z0-9._-]", "-", host.strip("[]"))
 
 
-def _machine_config(fleet: TalosFleet, address: str) -> bytes:
+def _read_machine_config(fleet: TalosFleet, address: str) -> bytes:
     """Return a node's machine configuration as submitted, or reserialized if the original is unavailable (Talos
     1.1).
     """

@@ -7,17 +7,17 @@ from contextlib import closing
 
 from etcd_dr.boltdb.single_pages import PeekFailed
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.members.member_records import V2_MARKS
+from etcd_dr.domain.members.member_records import V2_MARKERS
 from etcd_dr.domain.nodes.talos import DATABASE_FILE
-from etcd_dr.domain.write_ahead_log import written_part
+from etcd_dr.domain.write_ahead_log import read_written_wal
 from etcd_dr.errors import EtcdError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 from etcd_dr.ports.control_plane import TalosNode
 
-_MEMBER = DATABASE_FILE.removesuffix("/snap/db")
+_MEMBER_DIRECTORY = DATABASE_FILE.removesuffix("/snap/db")
 _STALL_SECONDS = 10.0
-_LONGEST_MARK = max(map(len, V2_MARKS))
+_MAX_MARKER_LENGTH = max(map(len, V2_MARKERS))
 
 
 class TalosMemberFiles:
@@ -29,11 +29,11 @@ class TalosMemberFiles:
     `remaining_seconds` returns the time left for all operations combined.
     """
 
-    def __init__(self, node: TalosNode, *, left: Callable[[], float], cancellation: Cancellation) -> None:
+    def __init__(self, node: TalosNode, *, remaining_seconds: Callable[[], float], cancellation: Cancellation) -> None:
         self._node = node
-        self._left = left
+        self._remaining_seconds = remaining_seconds
         self._cancellation = cancellation
-        self._sizes = {"snap": self._listed("snap"), "wal": self._listed("wal")}
+        self._sizes = {"snap": self._list_sizes("snap"), "wal": self._list_sizes("wal")}
         self.snapshots: Sequence[str] = [name for name in self._sizes["snap"] if name.endswith(".snap")]
         self.logs: Sequence[str] = [name for name in self._sizes["wal"] if name.endswith(".wal")]
 
@@ -43,9 +43,9 @@ class TalosMemberFiles:
         )
 
     def read(self, name: str, *, limit_bytes: int | None = None) -> bytes:
-        with closing(self._pieces(name)) as chunks:
+        with closing(self._read_chunks(name)) as chunks:
             if name.endswith(".wal") and limit_bytes is None:
-                return written_part(chunks)
+                return read_written_wal(chunks)
             content = bytearray()
             for chunk in chunks:
                 content += chunk
@@ -55,16 +55,16 @@ class TalosMemberFiles:
                 del content[limit_bytes:]
             return bytes(content)
 
-    def with_marks(self, names: Sequence[str]) -> Mapping[str, int | None]:
+    def find_v2_markers(self, names: Sequence[str]) -> Mapping[str, int | None]:
         offsets: dict[str, int | None] = {}
         for name in names:
-            with closing(self._pieces(name)) as chunks:
-                offset = _last_mark(chunks)
+            with closing(self._read_chunks(name)) as chunks:
+                offset = _find_last_v2_marker(chunks)
             if offset is not None:
                 offsets[name] = offset
         return offsets
 
-    def _pieces(self, name: str) -> Generator[bytes]:
+    def _read_chunks(self, name: str) -> Generator[bytes]:
         """Yield the chunks of a file, then raise EtcdError if the download was truncated.
 
         Talos reports a failed read as a normal end of file (see `TalosNode`), so the size is checked against the
@@ -72,9 +72,11 @@ class TalosMemberFiles:
         """
         directory = "wal" if name.endswith(".wal") else "snap"
         received_bytes = 0
-        path = f"{_MEMBER}/{directory}/{name}"
+        path = f"{_MEMBER_DIRECTORY}/{directory}/{name}"
         with (
-            self._node.read_stream(path, stall_deadline=_STALL_SECONDS, total_deadline=self._left()) as stream,
+            self._node.read_stream(
+                path, stall_deadline=_STALL_SECONDS, total_deadline=self._remaining_seconds()
+            ) as stream,
             self._cancellation.on_cancel(stream.cancel),
         ):
             for chunk in stream:
@@ -88,9 +90,9 @@ class TalosMemberFiles:
                 next_step=hint("Try again. To check the node, run:", ShellCommand("etcd-dr doctor")),
             )
 
-    def _listed(self, directory: str) -> Mapping[str, int]:
-        path = f"{_MEMBER}/{directory}"
-        entries = self._node.list_directory(path, deadline=self._left())
+    def _list_sizes(self, directory: str) -> Mapping[str, int]:
+        path = f"{_MEMBER_DIRECTORY}/{directory}"
+        entries = self._node.list_directory(path, deadline=self._remaining_seconds())
         if entries is None:
             raise EtcdError(
                 f"{path} does not exist",
@@ -100,7 +102,7 @@ class TalosMemberFiles:
         return {entry.name.rpartition("/")[2]: entry.size_bytes for entry in entries}
 
 
-def _last_mark(chunks: Iterable[bytes]) -> int | None:
+def _find_last_v2_marker(chunks: Iterable[bytes]) -> int | None:
     """Return the offset of the last v2 request marker in the written part of a WAL file, or None if it has no marker.
 
     Each record has an 8-byte header with a 7-byte length and a byte that encodes the padding (wal/encoder.go). A length
@@ -112,7 +114,7 @@ def _last_mark(chunks: Iterable[bytes]) -> int | None:
     record_offset = 0
     for chunk in chunks:
         buffer += chunk
-        index = max(map(buffer.rfind, V2_MARKS))
+        index = max(map(buffer.rfind, V2_MARKERS))
         if index >= 0:
             marker_offset = buffer_offset + index
 
@@ -125,7 +127,7 @@ def _last_mark(chunks: Iterable[bytes]) -> int | None:
             record_offset += 8 + size + (padding & 7 if padding >> 7 else 0)
 
         # Keep any header or marker that may continue in the next chunk.
-        consumed = max(0, min(record_offset - buffer_offset, len(buffer) - _LONGEST_MARK + 1))
+        consumed = max(0, min(record_offset - buffer_offset, len(buffer) - _MAX_MARKER_LENGTH + 1))
         buffer = buffer[consumed:]
         buffer_offset += consumed
     return marker_offset

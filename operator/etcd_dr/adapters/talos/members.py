@@ -20,7 +20,7 @@ from functools import partial
 from urllib.parse import urlsplit
 
 from etcd_dr import boltdb
-from etcd_dr.adapters.member_probe import addresses_behind
+from etcd_dr.adapters.member_probe import resolve_addresses
 from etcd_dr.adapters.talos.connection import NodeConnection
 from etcd_dr.adapters.talos.node import GrpclibTalosNode
 from etcd_dr.adapters.talos.talosconfig import (
@@ -28,26 +28,33 @@ from etcd_dr.adapters.talos.talosconfig import (
     TalosContext,
     authority_id,
     find_talosconfig,
-    own_certificate,
     parse_address,
+    parse_client_identity,
     read_talosconfig,
 )
 from etcd_dr.config.connections import TalosSection
 from etcd_dr.domain.cluster import Alarm, KeyCount, MemberList, MemberStatus
 from etcd_dr.domain.database import HashKv
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer, Certificate, CertificateRole, HttpProbe, MemberMetrics
+from etcd_dr.domain.members.observation import (
+    NOT_PROBED,
+    Certificate,
+    CertificateRole,
+    HttpProbe,
+    MemberMetrics,
+    ProbeResult,
+)
 from etcd_dr.domain.nodes.talos import (
     ETCD_SPEC,
     TalosRole,
     etcd_quota_bytes,
-    started_with,
+    extra_flags,
 )
 from etcd_dr.domain.snapshots.stream import StreamCheck
 from etcd_dr.errors import AccessDenied, ConfigError, EtcdError, Failure
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.control_plane import TalosNode
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember, SnapshotStream
-from etcd_dr.ports.machine import ScratchSpace
+from etcd_dr.ports.files import ScratchSpace
 
 _DISCOVERY_SECONDS = 2.0
 _COPY_STALL_SECONDS = 30.0
@@ -71,12 +78,12 @@ class TalosNodes:
         *,
         clock: Clock,
         environment: Mapping[str, str] = os.environ,
-        shares: bool = False,
+        share_connections: bool = False,
     ) -> None:
         self._section = section
         self._clock = clock
         self._environment = environment
-        self._shares = shares
+        self._share_connections = share_connections
         self._shared: dict[NodeAddress, _SharedConnection] = {}
         self._lock = threading.Lock()
 
@@ -87,7 +94,7 @@ class TalosNodes:
     def raise_if_not_admin(self) -> None:
         """Raise AccessDenied unless the talosconfig has the os:admin role, or ConfigError if it is invalid."""
         context = self.context()
-        if TalosRole.ADMIN not in own_certificate(context).roles:
+        if TalosRole.ADMIN not in parse_client_identity(context).roles:
             raise AccessDenied(
                 f"recovery requires a talosconfig with the {TalosRole.ADMIN} role",
                 subject=context.origin,
@@ -101,7 +108,7 @@ class TalosNodes:
         or a VIP that disappears when etcd loses quorum.
         """
         context = self.context()
-        addresses = self._section.nodes or context.nodes or self._discovered(context) or context.endpoints
+        addresses = self._section.nodes or context.nodes or self._discover_nodes(context) or context.endpoints
         if not addresses:
             raise ConfigError(
                 f"talosconfig context {context.name!r} has no nodes or endpoints",
@@ -109,11 +116,11 @@ class TalosNodes:
                 next_step="Specify the control-plane nodes with --nodes IP,IP,IP, or set talos.nodes in the "
                 "configuration.",
             )
-        return tuple(dict.fromkeys(self.shown(text) for text in addresses))
+        return tuple(dict.fromkeys(self.normalize_address(text) for text in addresses))
 
     def open(self, address: str) -> GrpclibTalosNode:
         node = parse_address(address)
-        if not self._shares:
+        if not self._share_connections:
             return GrpclibTalosNode(self._connect(node))
         with self._lock:
             shared = self._shared.get(node)
@@ -121,7 +128,7 @@ class TalosNodes:
                 shared = self._shared[node] = _SharedConnection(self._connect(node))
             user = object()
             shared.users.add(user)
-        return GrpclibTalosNode(shared.connection, leave=partial(self._leave, shared, user))
+        return GrpclibTalosNode(shared.connection, release=partial(self._release, shared, user))
 
     def _connect(self, node: NodeAddress) -> NodeConnection:
         context = self.context()
@@ -129,9 +136,9 @@ class TalosNodes:
             return NodeConnection(node, context, clock=self._clock)
         endpoints = map(parse_address, context.endpoints)
         first, *others = [replace(endpoint, forward_to=node.host) for endpoint in endpoints]
-        return NodeConnection(first, context, clock=self._clock, others=others)
+        return NodeConnection(first, context, clock=self._clock, alternatives=others)
 
-    def _leave(self, shared: _SharedConnection, user: object) -> None:
+    def _release(self, shared: _SharedConnection, user: object) -> None:
         """Release a shared connection, and close it if this was its last user. This method is idempotent."""
         with self._lock:
             is_last = shared.users == {user}
@@ -139,17 +146,17 @@ class TalosNodes:
         if is_last:
             shared.connection.close()
 
-    def shown(self, text: str) -> str:
+    def normalize_address(self, text: str) -> str:
         """Return the canonical form of a node address. Raises ConfigError if it is invalid."""
         address = parse_address(text)
         return address.host if self._section.forward else str(address)
 
     def context(self) -> TalosContext:
         """Read the talosconfig context from disk. Raises ConfigError if it is missing or invalid."""
-        path = find_talosconfig(self._environment, named=self._section.config_file)
+        path = find_talosconfig(self._environment, explicit_path=self._section.config_file)
         return read_talosconfig(path, context=self._section.context)
 
-    def _discovered(self, context: TalosContext) -> tuple[str, ...]:
+    def _discover_nodes(self, context: TalosContext) -> tuple[str, ...]:
         """Return the hosts of the members' client URLs, or an empty tuple if no endpoint responds.
 
         The endpoints are queried in parallel, because each request hangs until its timeout if etcd is down.
@@ -221,7 +228,7 @@ class TalosMember:
         try:
             status = self.node.etcd_status(deadline=deadline)
         except EtcdError as error:
-            if not self.is_lenient or not _may_not_ask(error):
+            if not self.is_lenient or not _is_call_unavailable(error):
                 raise
             status = MemberStatus(
                 0, 0, 0, 0, 0, 0, 0, version="", db_size_bytes=0, db_in_use_bytes=None, is_learner=False
@@ -250,7 +257,7 @@ class TalosMember:
             next_step = (
                 "Configure etcd client certificates in addition to the `talos` section, or enable talos.compare_copies."
             )
-            raise self._not_served("HashKV is not available through the Talos API", next_step, call="HashKV")
+            raise self._unavailable_error("HashKV is not available through the Talos API", next_step, call="HashKV")
         check = StreamCheck(subject=self.endpoint)
         with (
             self.scratch.create(expected_bytes=0) as file,
@@ -275,25 +282,25 @@ class TalosMember:
         try:
             self.node.etcd_members(local=True, deadline=deadline)
         except AccessDenied as error:
-            if not self.is_lenient or not _may_not_ask(error):
+            if not self.is_lenient or not _is_call_unavailable(error):
                 raise
             message = "cannot check quorum: permission denied for the client certificate's Talos role"
-            raise self._not_served(message, error.next_step, call="EtcdMemberList", reason="role") from error
+            raise self._unavailable_error(message, error.next_step, call="EtcdMemberList", reason="role") from error
         return 0
 
     def count_keys(self, *, prefix: bytes = b"", deadline: float) -> KeyCount:
-        return self._reader().count_keys(prefix=prefix, deadline=deadline)
+        return self._require_etcd().count_keys(prefix=prefix, deadline=deadline)
 
     def first_key(self, *, since: bytes, deadline: float) -> bytes | None:
-        return self._reader().first_key(since=since, deadline=deadline)
+        return self._require_etcd().first_key(since=since, deadline=deadline)
 
-    def _reader(self) -> EtcdMember:
+    def _require_etcd(self) -> EtcdMember:
         if self.etcd is None:
             next_step = (
                 "To count keys between snapshots, configure etcd client certificates in addition to the `talos` "
                 "section."
             )
-            raise self._not_served("cannot count keys through the Talos API", next_step, call="Range")
+            raise self._unavailable_error("cannot count keys through the Talos API", next_step, call="Range")
         return self.etcd
 
     def snapshot(self, *, stall_deadline: float, total_deadline: float) -> SnapshotStream:
@@ -304,11 +311,13 @@ class TalosMember:
         if self.etcd is not None:
             self.etcd.close()
 
-    def _not_served(self, message: str, next_step: str, *, call: str, reason: str = "not-passed-on") -> EtcdError:
+    def _unavailable_error(
+        self, message: str, next_step: str, *, call: str, reason: str = "not-passed-on"
+    ) -> EtcdError:
         return EtcdError(message, subject=self.endpoint, next_step=next_step, context={"call": call, "reason": reason})
 
 
-def _may_not_ask(error: EtcdError) -> bool:
+def _is_call_unavailable(error: EtcdError) -> bool:
     """Return whether a call failed because of a missing role or an old Talos version, not a faulty member."""
     return error.context.get("reason") in ("role", "unimplemented")
 
@@ -323,7 +332,7 @@ class TalosMemberProbe:
 
     fleet: TalosNodes
 
-    def visit(self, url: str, *, deadline: float) -> HttpProbe:
+    def probe_http(self, url: str, *, deadline: float) -> HttpProbe:
         """Return etcd's quota and command-line arguments, or an empty result if Talos does not provide them."""
         try:
             with closing(self.fleet.open(url)) as node:
@@ -333,16 +342,16 @@ class TalosMemberProbe:
         if resource is None:
             return HttpProbe()
         metrics = MemberMetrics(db_quota_bytes=float(etcd_quota_bytes(resource.spec)))
-        return HttpProbe(metrics=Answer(metrics), command_line=Answer(started_with(resource.spec)))
+        return HttpProbe(metrics=ProbeResult(metrics), command_line=ProbeResult(extra_flags(resource.spec)))
 
-    def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> Answer[Certificate]:  # noqa: ARG002
-        return NOT_ASKED
+    def certificate(self, url: str, *, role: CertificateRole, deadline: float) -> ProbeResult[Certificate]:  # noqa: ARG002
+        return NOT_PROBED
 
     def addresses(self, url: str) -> tuple[str, ...]:
-        return addresses_behind(url)
+        return resolve_addresses(url)
 
-    def own_certificates(self) -> Answer[tuple[Certificate, ...]]:
+    def local_certificates(self) -> ProbeResult[tuple[Certificate, ...]]:
         try:
-            return Answer((own_certificate(self.fleet.context()).certificate,))
+            return ProbeResult((parse_client_identity(self.fleet.context()).certificate,))
         except ConfigError as error:
-            return Answer.failed(Failure.of(error))
+            return ProbeResult.failed(Failure.of(error))

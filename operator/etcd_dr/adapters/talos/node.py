@@ -18,7 +18,7 @@ from grpclib.const import Status
 from grpclib.exceptions import StreamTerminatedError
 from h2.exceptions import ProtocolError
 
-from etcd_dr.adapters.talos.connection import COMPARE_CLOCKS, NodeConnection
+from etcd_dr.adapters.talos.connection import CLOCK_SKEW_HINT, NodeConnection
 from etcd_dr.adapters.talos.proto import common_pb2, machine_grpc, machine_pb2, state_grpc, state_pb2
 from etcd_dr.adapters.talos.stream import TalosStream
 from etcd_dr.domain.cluster import Alarm, Member, MemberStatus
@@ -26,40 +26,40 @@ from etcd_dr.domain.members.observation import ClockReading
 from etcd_dr.domain.nodes.platforms import talosctl
 from etcd_dr.domain.nodes.talos import (
     FileEntry,
-    MountUse,
+    MountUsage,
     ResourceKind,
     ServiceEvent,
     ServiceReport,
     TalosResource,
     TalosVersion,
 )
-from etcd_dr.domain.text import one_line
+from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import AccessDenied, EtcdError
 from etcd_dr.hints import ShellCommand, hint
 
-MARK = "etcd-dr-call"
+NONCE_KEY = "etcd-dr-call"
 """The gRPC metadata key for the nonce that identifies a call in the node's logs."""
-LOGS = ("machined", "apid")
+CLOCK_LOG_SERVICES = ("machined", "apid")
 """The services whose logs are searched for the nonce, in order."""
-LINES = 300
+CLOCK_LOG_LINES = 300
 """The number of log lines to search. Each call logs three lines, and `doctor` makes dozens of calls at once."""
 
-_TIME = re.compile(r"(\d{4}/\d\d/\d\d \d\d:\d\d:\d\d)(\.\d{1,6})?")
-_UPLOAD_PIECE_BYTES = 64 << 10
-_TEXT_LIMIT = 300
-_KUBECONFIG_BYTES = 1 << 20
-_LOG_BYTES = 2 << 20  # twice the node's log buffer (runtime/logging/circular.go), so no new line is lost
-_NOTHING = common_pb2.Nothing()
+_LOG_TIMESTAMP = re.compile(r"(\d{4}/\d\d/\d\d \d\d:\d\d:\d\d)(\.\d{1,6})?")
+_UPLOAD_MESSAGE_BYTES = 64 << 10
+_MAX_MESSAGE_LENGTH = 300
+_MAX_KUBECONFIG_BYTES = 1 << 20
+_MAX_LOG_BYTES = 2 << 20  # twice the node's log buffer (runtime/logging/circular.go), so no new line is lost
+_EMPTY_REQUEST = common_pb2.Nothing()
 
 
-def reading_of_call(log: str, nonce: str, *, asked_at: float, answered_at: float) -> ClockReading | None:
+def parse_clock_reading(log: str, nonce: str, *, sent_at: float, received_at: float) -> ClockReading | None:
     """Return a clock reading from the log line that contains `nonce`, or None if no such line has a timestamp.
 
     `sent_at` and `received_at` are Unix times from the local clock. Talos always logs in UTC.
     """
     for line in reversed(log.splitlines()):
-        prefix, marker, _ = line.partition(f"{MARK}={nonce}")
-        match = _TIME.search(prefix) if marker else None
+        prefix, marker, _ = line.partition(f"{NONCE_KEY}={nonce}")
+        match = _LOG_TIMESTAMP.search(prefix) if marker else None
         if match is not None:
             try:
                 second = datetime.strptime(match[1], "%Y/%m/%d %H:%M:%S").replace(tzinfo=UTC).timestamp()
@@ -68,8 +68,8 @@ def reading_of_call(log: str, nonce: str, *, asked_at: float, answered_at: float
             fraction = match[2] or ""
             return ClockReading.between(
                 second + float(fraction or 0),
-                asked_at=asked_at,
-                answered_at=answered_at,
+                requested_at=sent_at,
+                responded_at=received_at,
                 unit_seconds=10.0 ** -max(0, len(fraction) - 1),
             )
     return None
@@ -81,9 +81,9 @@ class GrpclibTalosNode:
     `close` closes the connection. For a shared connection, pass `release`, which is called instead.
     """
 
-    def __init__(self, connection: NodeConnection, *, leave: Callable[[], None] | None = None) -> None:
+    def __init__(self, connection: NodeConnection, *, release: Callable[[], None] | None = None) -> None:
         self._connection = connection
-        self._leave = leave or connection.close
+        self._release = release or connection.close
 
     @property
     def address(self) -> str:
@@ -94,14 +94,18 @@ class GrpclibTalosNode:
         return self._connection.address.forward_to or self._connection.address.host
 
     def version(self, *, deadline: float) -> TalosVersion:
-        response = self._item("Version", _NOTHING, deadline)
+        response = self._call_machine("Version", _EMPTY_REQUEST, deadline)
         return TalosVersion(response.version.tag, response.platform.mode)
 
     def services(self, *, deadline: float) -> tuple[ServiceReport, ...]:
-        return tuple(_service(row) for row in self._item("ServiceList", _NOTHING, deadline).services)
+        return tuple(
+            _to_service_report(row) for row in self._call_machine("ServiceList", _EMPTY_REQUEST, deadline).services
+        )
 
     def etcd_status(self, *, deadline: float) -> MemberStatus:
-        response: machine_pb2.EtcdMemberStatus = self._item("EtcdStatus", _NOTHING, deadline).member_status
+        response: machine_pb2.EtcdMemberStatus = self._call_machine(
+            "EtcdStatus", _EMPTY_REQUEST, deadline
+        ).member_status
         return MemberStatus(
             cluster_id=0,
             member_id=response.member_id,
@@ -128,20 +132,20 @@ class GrpclibTalosNode:
                 client_urls=tuple(row.client_urls),
                 is_learner=row.is_learner,
             )
-            for row in self._item("EtcdMemberList", request, deadline).members
+            for row in self._call_machine("EtcdMemberList", request, deadline).members
         )
         return tuple(sorted(rows, key=lambda member: member.id))
 
     def etcd_alarms(self, *, deadline: float) -> tuple[Alarm, ...]:
         kinds = {number: name for name, number in machine_pb2.EtcdMemberAlarm.AlarmType.items()}
-        rows = self._item("EtcdAlarmList", _NOTHING, deadline).member_alarms
+        rows = self._call_machine("EtcdAlarmList", _EMPTY_REQUEST, deadline).member_alarms
         return tuple(Alarm(row.member_id, kinds.get(row.alarm, f"UNKNOWN-{row.alarm}")) for row in rows)
 
     # Talos term
     def resource(self, kind: ResourceKind, id: str, *, deadline: float) -> TalosResource | None:  # noqa: A002
         request = state_pb2.GetRequest(namespace=kind.namespace, type=kind.type, id=id)
         try:
-            return _resource(kind, self._of_state("Get", kind, request, deadline).resource)
+            return _to_resource(kind, self._call_state("Get", kind, request, deadline).resource)
         except EtcdError as error:
             if error.context.get("grpc_status") == Status.NOT_FOUND.name or _is_unknown_type(error):
                 return None
@@ -150,7 +154,7 @@ class GrpclibTalosNode:
     def resources(self, kind: ResourceKind, *, deadline: float) -> tuple[TalosResource, ...]:
         request = state_pb2.ListRequest(namespace=kind.namespace, type=kind.type)
         try:
-            return tuple(_resource(kind, row.resource) for row in self._of_state("List", kind, request, deadline))
+            return tuple(_to_resource(kind, row.resource) for row in self._call_state("List", kind, request, deadline))
         except EtcdError as error:
             if _is_unknown_type(error):
                 return ()
@@ -159,25 +163,27 @@ class GrpclibTalosNode:
     def list_directory(self, path: str, *, deadline: float) -> tuple[FileEntry, ...] | None:
         request = machine_pb2.ListRequest(root=path, recursion_depth=1)
         try:
-            rows = [_file_entry(row) for row in self._ask(machine_grpc.MachineServiceStub, "List", request, deadline)]
+            rows = [
+                _to_file_entry(row) for row in self._call(machine_grpc.MachineServiceStub, "List", request, deadline)
+            ]
         except EtcdError as error:
             if "no such file or directory" in str(error.context.get("detail", "")):
                 return None
             raise
         return tuple(row for row in rows if row.name not in ("", ".", path))
 
-    def mounts(self, *, deadline: float) -> tuple[MountUse, ...]:
-        rows = self._item("Mounts", _NOTHING, deadline).stats
-        return tuple(MountUse(row.mounted_on, row.size, row.available) for row in rows)
+    def mounts(self, *, deadline: float) -> tuple[MountUsage, ...]:
+        rows = self._call_machine("Mounts", _EMPTY_REQUEST, deadline).stats
+        return tuple(MountUsage(row.mounted_on, row.size, row.available) for row in rows)
 
     def logs(self, service: str, *, lines: int, deadline: float) -> str:
         request = machine_pb2.LogsRequest(namespace="system", id=service, tail_lines=lines)
-        return self._collect("Logs", request, limit_bytes=_LOG_BYTES, deadline=deadline).decode("utf-8", "replace")
+        return self._collect("Logs", request, limit_bytes=_MAX_LOG_BYTES, deadline=deadline).decode("utf-8", "replace")
 
     def kubeconfig(self, *, deadline: float) -> bytes:
-        compressed = self._collect("Kubeconfig", _NOTHING, limit_bytes=_KUBECONFIG_BYTES, deadline=deadline)
+        compressed = self._collect("Kubeconfig", _EMPTY_REQUEST, limit_bytes=_MAX_KUBECONFIG_BYTES, deadline=deadline)
         try:
-            return kubeconfig_in(compressed)
+            return extract_kubeconfig(compressed)
         except ValueError as error:
             raise EtcdError(
                 f"Kubeconfig request failed: {error}",
@@ -204,18 +210,20 @@ class GrpclibTalosNode:
         # Read the monotonic clock first, so that any delay after reading the wall clock counts as round-trip time.
         started_at = clock.monotonic()
         sent_at = clock.now().timestamp()
-        self._ask(machine_grpc.MachineServiceStub, "Version", _NOTHING, deadline, extra_metadata={MARK: nonce})
+        self._call(
+            machine_grpc.MachineServiceStub, "Version", _EMPTY_REQUEST, deadline, extra_metadata={NONCE_KEY: nonce}
+        )
         received_at = sent_at + clock.monotonic() - started_at
-        for service in LOGS:
-            log = self.logs(service, lines=LINES, deadline=max(0.0, expires_at - clock.monotonic()))
-            reading = reading_of_call(log, nonce, asked_at=sent_at, answered_at=received_at)
+        for service in CLOCK_LOG_SERVICES:
+            log = self.logs(service, lines=CLOCK_LOG_LINES, deadline=max(0.0, expires_at - clock.monotonic()))
+            reading = parse_clock_reading(log, nonce, sent_at=sent_at, received_at=received_at)
             if reading is not None:
                 return reading
         host = f"[{self._host}]" if ":" in self._host else self._host
         raise EtcdError(
             "cannot determine the node's time: no timestamp found for the test request in the node's logs",
             subject=self.address,
-            next_step=COMPARE_CLOCKS.replace("NODE", host),
+            next_step=CLOCK_SKEW_HINT.replace("NODE", host),
         )
 
     def read_file(self, path: str, *, limit_bytes: int, deadline: float) -> bytes:
@@ -230,9 +238,9 @@ class GrpclibTalosNode:
     def upload_snapshot(self, chunks: Iterable[bytes], *, deadline: float) -> None:
         # These messages are large enough to be efficient, and far below the 32 MiB limit in Talos.
         pieces = (
-            chunk[offset : offset + _UPLOAD_PIECE_BYTES]
+            chunk[offset : offset + _UPLOAD_MESSAGE_BYTES]
             for chunk in chunks
-            for offset in range(0, len(chunk), _UPLOAD_PIECE_BYTES)
+            for offset in range(0, len(chunk), _UPLOAD_MESSAGE_BYTES)
         )
 
         async def upload(channel: Channel) -> Any:
@@ -248,10 +256,10 @@ class GrpclibTalosNode:
                     raise StreamTerminatedError(f"the node closed the stream: {error}") from error
                 return await stream.recv_message()
 
-        self._only("EtcdRecover", self._connection.ask("EtcdRecover", upload, seconds=deadline))
+        self._unwrap_response("EtcdRecover", self._connection.invoke("EtcdRecover", upload, seconds=deadline))
 
     def bootstrap(self, *, recover: bool, deadline: float) -> None:
-        self._item("Bootstrap", machine_pb2.BootstrapRequest(recover_etcd=recover), deadline)
+        self._call_machine("Bootstrap", machine_pb2.BootstrapRequest(recover_etcd=recover), deadline)
 
     def reset(self, labels: Sequence[str], *, deadline: float) -> str:
         if not labels or not all(labels):
@@ -261,24 +269,26 @@ class GrpclibTalosNode:
             reboot=True,
             system_partitions_to_wipe=[machine_pb2.ResetPartitionSpec(label=label, wipe=True) for label in labels],
         )
-        return str(self._item("Reset", request, deadline).actor_id)
+        return str(self._call_machine("Reset", request, deadline).actor_id)
 
     def reboot(self, *, deadline: float) -> str:
-        return str(self._item("Reboot", machine_pb2.RebootRequest(), deadline).actor_id)
+        return str(self._call_machine("Reboot", machine_pb2.RebootRequest(), deadline).actor_id)
 
     def remove_member(self, member_id: int, *, deadline: float) -> None:
-        self._item("EtcdRemoveMemberByID", machine_pb2.EtcdRemoveMemberByIDRequest(member_id=member_id), deadline)
+        self._call_machine(
+            "EtcdRemoveMemberByID", machine_pb2.EtcdRemoveMemberByIDRequest(member_id=member_id), deadline
+        )
 
     def defragment(self, *, deadline: float) -> None:
-        self._item("EtcdDefragment", _NOTHING, deadline)
+        self._call_machine("EtcdDefragment", _EMPTY_REQUEST, deadline)
 
     def disarm_alarms(self, *, deadline: float) -> None:
-        self._item("EtcdAlarmDisarm", _NOTHING, deadline)
+        self._call_machine("EtcdAlarmDisarm", _EMPTY_REQUEST, deadline)
 
     def close(self) -> None:
-        self._leave()
+        self._release()
 
-    def _ask(
+    def _call(
         self,
         stub: Callable[[Channel], Any],
         method: str,
@@ -296,24 +306,24 @@ class GrpclibTalosNode:
             metadata = self._connection.metadata | (extra_metadata or {})
             return await getattr(stub(channel), method)(request, timeout=deadline, metadata=metadata)
 
-        return self._connection.ask(call or method, send, seconds=deadline, is_sensitive=is_sensitive)
+        return self._connection.invoke(call or method, send, seconds=deadline, is_sensitive=is_sensitive)
 
-    def _of_state(self, method: str, kind: ResourceKind, request: Any, deadline: float) -> Any:
+    def _call_state(self, method: str, kind: ResourceKind, request: Any, deadline: float) -> Any:
         call = f"{method} {kind.type}"
-        return self._ask(state_grpc.StateStub, method, request, deadline, call=call, is_sensitive=kind.is_sensitive)
+        return self._call(state_grpc.StateStub, method, request, deadline, call=call, is_sensitive=kind.is_sensitive)
 
-    def _item(self, call: str, request: Any, deadline: float) -> Any:
+    def _call_machine(self, call: str, request: Any, deadline: float) -> Any:
         """Call a MachineService method, and return this node's message from the response."""
-        return self._only(call, self._ask(machine_grpc.MachineServiceStub, call, request, deadline))
+        return self._unwrap_response(call, self._call(machine_grpc.MachineServiceStub, call, request, deadline))
 
-    def _only(self, call: str, response: Any) -> Any:
+    def _unwrap_response(self, call: str, response: Any) -> Any:
         if response is None or not response.messages:
             raise EtcdError(
                 f"{call} request failed: the response is empty", subject=self.address, context={"call": call}
             )
         item = response.messages[0]
         if item.metadata.error:
-            detail = _in_short(item.metadata.error)
+            detail = _shorten(item.metadata.error)
             raise EtcdError(
                 f"{call} request failed: {detail}",
                 subject=self.address,
@@ -337,7 +347,7 @@ class GrpclibTalosNode:
         return bytes(body[:limit_bytes])
 
 
-def kubeconfig_in(compressed: bytes) -> bytes:
+def extract_kubeconfig(compressed: bytes) -> bytes:
     """Extract the kubeconfig from a gzipped tar archive. Raises ValueError if the archive is invalid.
 
     Talos omits the tar padding and end-of-archive blocks (v1alpha1_server.go, Kubeconfig), so this function does not
@@ -346,7 +356,7 @@ def kubeconfig_in(compressed: bytes) -> bytes:
     decompressor = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16)
     has_entries = False
     try:
-        tar = decompressor.decompress(compressed, _KUBECONFIG_BYTES)
+        tar = decompressor.decompress(compressed, _MAX_KUBECONFIG_BYTES)
         with tarfile.open(fileobj=io.BytesIO(tar), mode="r:") as archive:
             while (entry := archive.next()) is not None:
                 has_entries = True
@@ -370,7 +380,7 @@ def _is_unknown_type(error: EtcdError) -> bool:
     return isinstance(error, AccessDenied) and "is not supported" in str(error.context.get("detail", ""))
 
 
-def _moment(timestamp: common_pb2.Timestamp) -> datetime | None:
+def _to_datetime(timestamp: common_pb2.Timestamp) -> datetime | None:
     """Convert a protobuf timestamp to a UTC datetime, or return None if it is unset or out of range."""
     if not timestamp.seconds:
         return None
@@ -380,27 +390,29 @@ def _moment(timestamp: common_pb2.Timestamp) -> datetime | None:
         return None
 
 
-def _service(row: machine_pb2.ServiceInfo) -> ServiceReport:
+def _to_service_report(row: machine_pb2.ServiceInfo) -> ServiceReport:
     return ServiceReport(
         id=row.id,
         state=row.state,
         is_healthy=None if row.health.unknown else row.health.healthy,
-        last_message=_in_short(row.health.last_message),
-        events=tuple(ServiceEvent(event.state, _in_short(event.msg), _moment(event.ts)) for event in row.events.events),
+        last_message=_shorten(row.health.last_message),
+        events=tuple(
+            ServiceEvent(event.state, _shorten(event.msg), _to_datetime(event.ts)) for event in row.events.events
+        ),
     )
 
 
-def _in_short(text: str) -> str:
+def _shorten(text: str) -> str:
     """Shorten a message to one line by removing its middle.
 
     Talos lists the errors of all attempts, so the end of the message contains the final outcome.
     """
-    text = one_line(text)
-    half = _TEXT_LIMIT // 2
-    return text if len(text) <= _TEXT_LIMIT else f"{text[:half]}…{text[-half:]}"
+    text = collapse_whitespace(text)
+    half = _MAX_MESSAGE_LENGTH // 2
+    return text if len(text) <= _MAX_MESSAGE_LENGTH else f"{text[:half]}…{text[-half:]}"
 
 
-def _file_entry(row: machine_pb2.FileInfo) -> FileEntry:
+def _to_file_entry(row: machine_pb2.FileInfo) -> FileEntry:
     return FileEntry(
         name=row.relative_name or row.name,
         size_bytes=row.size,
@@ -409,7 +421,7 @@ def _file_entry(row: machine_pb2.FileInfo) -> FileEntry:
     )
 
 
-def _resource(kind: ResourceKind, row: state_pb2.Resource) -> TalosResource:
+def _to_resource(kind: ResourceKind, row: state_pb2.Resource) -> TalosResource:
     """Convert a COSI resource to a `TalosResource`. A spec that is not valid YAML is kept as a string."""
     try:
         spec: Any = yaml.safe_load(row.spec.yaml_spec) if row.spec.yaml_spec else None

@@ -28,52 +28,59 @@ from grpclib.client import Stream, UnaryStreamMethod
 from grpclib.exceptions import GRPCError, ProtocolError
 
 from etcd_dr.adapters.loop_thread import LoopClosed
-from etcd_dr.adapters.talos.connection import FAILURES, ForwardedError, NodeConnection, RawChunk, chunk_of, detail_of
+from etcd_dr.adapters.talos.connection import (
+    CALL_ERRORS,
+    ForwardedError,
+    NodeConnection,
+    RawChunk,
+    decode_chunk,
+    error_detail,
+)
 from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, MemberTimeout, StreamBroken
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.etcd import SnapshotChunk
 
 _HEADER_BYTES = 5  # a compression flag and the length (gRPC over HTTP/2: Length-Prefixed-Message)
-_LARGEST_MESSAGE = 64 << 20
-_TURN_SECONDS = 0.0005
+_MAX_MESSAGE_BYTES = 64 << 20
+_SWITCH_INTERVAL_SECONDS = 0.0005
 _lock = threading.Lock()
-_streams = 0
-_before = 0.0
+_open_streams = 0
+_original_interval = 0.0
 _BATCH_BYTES = 256 << 10
-_WAITING_BYTES = 4 << 20
+_MAX_QUEUED_BYTES = 4 << 20
 
 
 class BrokenFraming(ProtocolError):
     """The stream was truncated in the middle of a message, or it does not use supported gRPC framing."""
 
 
-class MessageCutter:
+class GrpcMessageSplitter:
     """Splits a byte stream into length-prefixed gRPC messages."""
 
     def __init__(self) -> None:
-        self._rest = b""
+        self._remainder = b""
 
-    def cut(self, data: bytes) -> list[bytes]:
+    def feed(self, data: bytes) -> list[bytes]:
         """Consume `data` and return the messages that are now complete. Raises BrokenFraming on an invalid header."""
-        buffer = self._rest + data if self._rest else data
+        buffer = self._remainder + data if self._remainder else data
         messages = []
         offset = 0
         size = len(buffer)
         while size - offset >= _HEADER_BYTES:
             length = int.from_bytes(buffer[offset + 1 : offset + _HEADER_BYTES], "big")
-            if buffer[offset] or length > _LARGEST_MESSAGE:
+            if buffer[offset] or length > _MAX_MESSAGE_BYTES:
                 raise BrokenFraming("unsupported gRPC message (compressed or too large)")
             end = offset + _HEADER_BYTES + length
             if end > size:
                 break
             messages.append(buffer[offset + _HEADER_BYTES : end])
             offset = end
-        self._rest = buffer[offset:]
+        self._remainder = buffer[offset:]
         return messages
 
     def finish(self) -> None:
         """Raise BrokenFraming if an incomplete message remains."""
-        if self._rest:
+        if self._remainder:
             raise BrokenFraming("the stream ended in the middle of a message")
 
 
@@ -125,26 +132,26 @@ def bulk_source(stream: Stream[Any, Any]) -> BulkSource | None:
 
 
 @contextmanager
-def quick_turns() -> Iterator[None]:
+def short_switch_interval() -> Iterator[None]:
     """Shorten the interpreter's thread switch interval until the last open stream closes.
 
     A stream keeps the event loop thread busy in Python code. The threads that hash, compress and write the data need
     the GIL briefly but often, and by default they wait up to 5 ms each time. A 0.5 ms interval removes this bottleneck
     at no measurable cost (tests/bench/bench_talos.py).
     """
-    global _streams, _before  # noqa: PLW0603 - the switch interval is process-wide
+    global _open_streams, _original_interval  # noqa: PLW0603 - the switch interval is process-wide
     with _lock:
-        if _streams == 0:
-            _before = sys.getswitchinterval()
-            sys.setswitchinterval(min(_before, _TURN_SECONDS))
-        _streams += 1
+        if _open_streams == 0:
+            _original_interval = sys.getswitchinterval()
+            sys.setswitchinterval(min(_original_interval, _SWITCH_INTERVAL_SECONDS))
+        _open_streams += 1
     try:
         yield
     finally:
         with _lock:
-            _streams -= 1
-            if _streams == 0:
-                sys.setswitchinterval(_before)
+            _open_streams -= 1
+            if _open_streams == 0:
+                sys.setswitchinterval(_original_interval)
 
 
 class TalosStream:
@@ -166,9 +173,9 @@ class TalosStream:
         self._request = request
         self._stall_deadline = stall_deadline
         self._total_deadline = total_deadline
-        self._ends_at = connection.clock.monotonic() + total_deadline
-        self._handover = _Handover()
-        self._pump: Future[None] | None = None
+        self._expires_at = connection.clock.monotonic() + total_deadline
+        self._queue = _BatchQueue()
+        self._reader: Future[None] | None = None
         self._received_bytes = 0
         self._is_cancelled = False
 
@@ -182,37 +189,37 @@ class TalosStream:
 
     def cancel(self) -> None:
         self._is_cancelled = True
-        if self._pump is not None:
-            self._pump.cancel()
-        self._handover.finish(None)
+        if self._reader is not None:
+            self._reader.cancel()
+        self._queue.finish(None)
 
     def __iter__(self) -> Iterator[SnapshotChunk]:
-        with quick_turns():
+        with short_switch_interval():
             for batch in self._batches():
                 yield SnapshotChunk(b"".join(batch), None)
 
     def _batches(self) -> Iterator[list[bytes]]:
         if self._is_cancelled:
-            raise self._cancellation()
+            raise self._cancellation_error()
         try:
-            self._pump = self._connection.loop.submit(self._read())
+            self._reader = self._connection.loop.submit(self._read())
         except LoopClosed as error:
-            raise self._connection.explain(error, call=self._call) from error
-        self._pump.add_done_callback(lambda _: self._handover.finish(LoopClosed()))
-        while (batch := self._handover.take()) is not None:
+            raise self._connection.diagnose(error, call=self._call) from error
+        self._reader.add_done_callback(lambda _: self._queue.finish(LoopClosed()))
+        while (batch := self._queue.take()) is not None:
             if self._is_cancelled:
                 break
-            self._connection.loop.call_soon(self._handover.make_room)
+            self._connection.loop.call_soon(self._queue.wake_producer)
             yield batch
         if self._is_cancelled:
-            raise self._cancellation()
-        if self._handover.failure is not None:
-            raise self._translated(self._handover.failure) from self._handover.failure
+            raise self._cancellation_error()
+        if self._queue.failure is not None:
+            raise self._translate_error(self._queue.failure) from self._queue.failure
 
     async def _read(self) -> None:
         """Receive all messages and pass the outcome to the consumer. This runs in the event loop thread."""
         failure: BaseException | None = None
-        watchdog = _Watch(self._stall_deadline, asyncio.current_task())
+        watchdog = _StallWatchdog(self._stall_deadline, asyncio.current_task())
         try:
             await self._receive(watchdog)
         except asyncio.CancelledError as error:
@@ -221,24 +228,24 @@ class TalosStream:
             failure = error
         finally:
             watchdog.stop()
-        self._handover.finish(failure)
+        self._queue.finish(failure)
 
-    async def _receive(self, watchdog: _Watch) -> None:
+    async def _receive(self, watchdog: _StallWatchdog) -> None:
         channel = await self._connection.channel()
         path = f"/machine.MachineService/{self._call}"
         method: UnaryStreamMethod[Any, Any] = UnaryStreamMethod(channel, path, type(self._request), RawChunk)
-        queue = self._handover
+        queue = self._queue
         pending = []
         pending_bytes = 0
         min_batch_bytes = 1
-        remaining_seconds = max(0.001, self._ends_at - self._connection.clock.monotonic())
+        remaining_seconds = max(0.001, self._expires_at - self._connection.clock.monotonic())
         async with (
             asyncio.timeout(remaining_seconds),
             method.open(timeout=remaining_seconds, metadata=self._connection.metadata) as stream,
         ):
             await stream.send_message(self._request, end=True)
-            async for messages in _messages(stream, in_bulk=self._in_bulk):
-                watchdog.saw_something = True
+            async for messages in _read_messages(stream, in_bulk=self._in_bulk):
+                watchdog.has_activity = True
                 pending += messages
                 pending_bytes += sum(map(len, messages))
                 if pending_bytes >= min_batch_bytes:
@@ -249,15 +256,15 @@ class TalosStream:
                     min_batch_bytes = _BATCH_BYTES
                     if queue.is_full:
                         watchdog.is_paused = True
-                        await queue.wait_for_room()
+                        await queue.wait_for_capacity()
                         watchdog.is_paused = False
             self._received_bytes += pending_bytes
             queue.put(pending, pending_bytes)
 
-    def _translated(self, error: BaseException) -> EtcdDrError:
+    def _translate_error(self, error: BaseException) -> EtcdDrError:
         received = self._received_bytes
         if isinstance(error, _Stalled):
-            return self._failed(
+            return self._build_error(
                 MemberTimeout,
                 f"the {self._call} stream stalled for {self._stall_deadline:g} s after {received} bytes",
                 hint(
@@ -268,7 +275,7 @@ class TalosStream:
                 reason="stalled",
             )
         if isinstance(error, TimeoutError):
-            return self._failed(
+            return self._build_error(
                 MemberTimeout,
                 f"the {self._call} stream timed out after {round(self._total_deadline, 1):g} s ({received} bytes "
                 "received)",
@@ -276,9 +283,9 @@ class TalosStream:
                 reason="deadline",
             )
         if isinstance(error, GRPCError) and received:
-            node_message = detail_of(error)
+            node_message = error_detail(error)
             status = error.status.name
-            return self._failed(
+            return self._build_error(
                 StreamBroken,
                 f"the node aborted the {self._call} stream after {received} bytes: {node_message or status.lower()}",
                 hint("Use another node. To check the nodes, run:", ShellCommand("etcd-dr doctor")),
@@ -288,14 +295,16 @@ class TalosStream:
         if isinstance(error, ForwardedError | BrokenFraming | DecodeError | AssertionError):
             # grpclib raises AssertionError if the connection closes in the middle of a message.
             detail = str(error) or "the connection was closed in the middle of a message"
-            return self._failed(StreamBroken, f"the {self._call} stream failed: {detail}")
+            return self._build_error(StreamBroken, f"the {self._call} stream failed: {detail}")
         if isinstance(error, asyncio.CancelledError):
             error = LoopClosed()
-        if isinstance(error, FAILURES):
-            return self._connection.explain(error, call=self._call, seconds=self._total_deadline)
+        if isinstance(error, CALL_ERRORS):
+            return self._connection.diagnose(error, call=self._call, seconds=self._total_deadline)
         raise error
 
-    def _failed(self, error_class: type[EtcdError], message: str, next_step: str = "", **details: str) -> EtcdError:
+    def _build_error(
+        self, error_class: type[EtcdError], message: str, next_step: str = "", **details: str
+    ) -> EtcdError:
         context: dict[str, str | int | float | bool | None] = {
             "call": self._call,
             "received_bytes": self._received_bytes,
@@ -303,7 +312,7 @@ class TalosStream:
         }
         return error_class(message, subject=str(self._connection), next_step=next_step, context=context)
 
-    def _cancellation(self) -> Cancelled:
+    def _cancellation_error(self) -> Cancelled:
         return Cancelled(
             f"the {self._call} stream was canceled",
             subject=str(self._connection),
@@ -311,7 +320,7 @@ class TalosStream:
         )
 
 
-async def _messages(stream: Stream[Any, Any], *, in_bulk: bool) -> AsyncIterator[list[bytes]]:
+async def _read_messages(stream: Stream[Any, Any], *, in_bulk: bool) -> AsyncIterator[list[bytes]]:
     """Yield lists of message payloads, reading in bulk if that is enabled and grpclib allows it."""
     await stream.recv_initial_metadata()
     source = bulk_source(stream) if in_bulk else None
@@ -319,10 +328,10 @@ async def _messages(stream: Stream[Any, Any], *, in_bulk: bool) -> AsyncIterator
         while (message := await stream.recv_message()) is not None:
             yield [message]
         return
-    splitter = MessageCutter()
+    splitter = GrpcMessageSplitter()
     while (data := await source.take()) is not None:
-        if messages := splitter.cut(data):
-            yield [chunk_of(message) for message in messages]
+        if messages := splitter.feed(data):
+            yield [decode_chunk(message) for message in messages]
     splitter.finish()
 
 
@@ -330,56 +339,56 @@ class _Stalled(Exception):
     pass
 
 
-class _Watch:
+class _StallWatchdog:
     """Cancels an asyncio task if there has been no activity for `seconds`."""
 
     def __init__(self, seconds: float, task: asyncio.Task[Any] | None) -> None:
-        self.saw_something = False
+        self.has_activity = False
         self.is_paused = False
         self.has_fired = False
         self._loop = asyncio.get_running_loop()
         self._task = task
         # With four checks per timeout, a stall is detected after 1 to 1.25 times the timeout.
-        self._looks_left = self._looks = 4
-        self._step = seconds / self._looks
-        self._timer = self._loop.call_later(self._step, self._look)
+        self._checks_left = self._checks_per_timeout = 4
+        self._interval_seconds = seconds / self._checks_per_timeout
+        self._timer = self._loop.call_later(self._interval_seconds, self._check)
 
-    def _look(self) -> None:
-        if self.saw_something or self.is_paused:
-            self.saw_something = False
-            self._looks_left = self._looks
+    def _check(self) -> None:
+        if self.has_activity or self.is_paused:
+            self.has_activity = False
+            self._checks_left = self._checks_per_timeout
         else:
-            self._looks_left -= 1
-        if self._looks_left <= 0 and self._task is not None:
+            self._checks_left -= 1
+        if self._checks_left <= 0 and self._task is not None:
             self.has_fired = True
             self._task.cancel()
             return
-        self._timer = self._loop.call_later(self._step, self._look)
+        self._timer = self._loop.call_later(self._interval_seconds, self._check)
 
     def stop(self) -> None:
         self._timer.cancel()
 
 
-class _Handover:
+class _BatchQueue:
     """A bounded queue that passes batches from the event loop thread to the consumer thread."""
 
     def __init__(self) -> None:
         self.failure: BaseException | None = None
         self._batches: deque[tuple[list[bytes], int]] = deque()
-        self._waiting_bytes = 0
+        self._queued_bytes = 0
         self._is_finished = False
         self._changed = threading.Condition()
-        self._room = asyncio.Event()
+        self._has_capacity = asyncio.Event()
 
     @property
     def is_full(self) -> bool:
-        return self._waiting_bytes >= _WAITING_BYTES
+        return self._queued_bytes >= _MAX_QUEUED_BYTES
 
-    def put(self, batch: list[bytes], count_bytes: int) -> None:
+    def put(self, batch: list[bytes], size_bytes: int) -> None:
         if batch:
             with self._changed:
-                self._batches.append((batch, count_bytes))
-                self._waiting_bytes += count_bytes
+                self._batches.append((batch, size_bytes))
+                self._queued_bytes += size_bytes
                 self._changed.notify()
 
     def finish(self, failure: BaseException | None) -> None:
@@ -397,17 +406,17 @@ class _Handover:
             if not self._batches:
                 return None
             batch, size_bytes = self._batches.popleft()
-            self._waiting_bytes -= size_bytes
+            self._queued_bytes -= size_bytes
             return batch
 
-    def make_room(self) -> None:
+    def wake_producer(self) -> None:
         """Wake the producer if the queue is not full. Call this only in the event loop thread."""
         if not self.is_full:
-            self._room.set()
+            self._has_capacity.set()
 
-    async def wait_for_room(self) -> None:
+    async def wait_for_capacity(self) -> None:
         """Wait until the queue is no longer full. Call this only in the event loop thread."""
-        self._room.clear()
+        self._has_capacity.clear()
         while self.is_full:
-            await self._room.wait()
-            self._room.clear()
+            await self._has_capacity.wait()
+            self._has_capacity.clear()

@@ -26,11 +26,11 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from cryptography.x509.oid import NameOID
 
-from etcd_dr.adapters.connections import described
-from etcd_dr.adapters.local_files import in_memory, read_named
+from etcd_dr.adapters.connections import describe_certificate
+from etcd_dr.adapters.local_files import memory_file, read_user_file
 from etcd_dr.domain.members.observation import Certificate, CertificateRole
 from etcd_dr.domain.nodes.talos import API_PORT
-from etcd_dr.domain.text import as_utf8, host_and_port
+from etcd_dr.domain.text import as_utf8, join_host_port
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -52,12 +52,14 @@ class TalosContext:
     origin: str = "talosconfig"
 
 
-def find_talosconfig(environment: Mapping[str, str], *, named: Path | None = None, home: Path | None = None) -> Path:
+def find_talosconfig(
+    environment: Mapping[str, str], *, explicit_path: Path | None = None, home: Path | None = None
+) -> Path:
     """Return the path of the talosconfig, searching talosctl's default locations unless `explicit_path` is set.
 
     Raises ConfigError if no file exists.
     """
-    candidates = [named] if named is not None else _places(environment, home)
+    candidates = [explicit_path] if explicit_path is not None else _default_paths(environment, home)
     path = next((candidate for candidate in candidates if candidate.is_file()), None)
     if path is None:
         raise ConfigError(
@@ -69,7 +71,7 @@ def find_talosconfig(environment: Mapping[str, str], *, named: Path | None = Non
     return path
 
 
-def _places(environment: Mapping[str, str], home: Path | None) -> list[Path]:
+def _default_paths(environment: Mapping[str, str], home: Path | None) -> list[Path]:
     configured = environment.get("TALOSCONFIG")
     if configured:
         return [Path(configured)]
@@ -85,7 +87,9 @@ def _places(environment: Mapping[str, str], home: Path | None) -> list[Path]:
 def read_talosconfig(path: Path, *, context: str | None = None) -> TalosContext:
     """Read the given or current context from a talosconfig. Raises ConfigError if it is unreadable or invalid."""
     next_step = "Make the file readable by the user that runs etcd-dr."
-    body = read_named(path, "the talosconfig", kind=ConfigError, limit_bytes=_MAX_BYTES + 1, next_step=next_step)
+    body = read_user_file(
+        path, "the talosconfig", error_type=ConfigError, limit_bytes=_MAX_BYTES + 1, next_step=next_step
+    )
     return parse_talosconfig(as_utf8(body).decode("utf-8", "replace"), origin=str(path), context=context)
 
 
@@ -97,10 +101,10 @@ def parse_talosconfig(text: str, *, origin: str, context: str | None = None) -> 
     try:
         document = yaml.safe_load(text)
     except (yaml.YAMLError, RecursionError) as error:
-        raise _unusable(origin, "the talosconfig is not valid YAML") from error
+        raise _config_error(origin, "the talosconfig is not valid YAML") from error
     contexts = document.get("contexts") if isinstance(document, dict) else None
     if not isinstance(contexts, dict) or not contexts:
-        raise _unusable(origin, "the talosconfig has no contexts")
+        raise _config_error(origin, "the talosconfig has no contexts")
 
     name = context or str(document.get("context") or "")
     if not name and len(contexts) == 1:
@@ -108,27 +112,27 @@ def parse_talosconfig(text: str, *, origin: str, context: str | None = None) -> 
     entry = contexts.get(name)
     if not isinstance(entry, dict):
         available = ", ".join(sorted(map(str, contexts)))[:200]
-        raise _unusable(
+        raise _config_error(
             origin,
             f"the talosconfig has no context {name!r}" if name else "the talosconfig has no current context",
             f"Select one of the available contexts: {available}.",
         )
-    _refuse_other_logins(entry, name, origin)
+    _reject_unsupported_settings(entry, name, origin)
     return TalosContext(
         name=name,
-        endpoints=_texts(entry.get("endpoints")) or _texts(entry.get("target")),
-        nodes=_texts(entry.get("nodes")),
-        ca_pem=_pem(entry, "ca", name, origin),
-        cert_pem=_pem(entry, "crt", name, origin),
-        key_pem=_KEY_HEADER.sub(r"-----\1 PRIVATE KEY-----", _pem(entry, "key", name, origin)),
+        endpoints=_as_strings(entry.get("endpoints")) or _as_strings(entry.get("target")),
+        nodes=_as_strings(entry.get("nodes")),
+        ca_pem=_decode_pem(entry, "ca", name, origin),
+        cert_pem=_decode_pem(entry, "crt", name, origin),
+        key_pem=_KEY_HEADER.sub(r"-----\1 PRIVATE KEY-----", _decode_pem(entry, "key", name, origin)),
         origin=origin,
     )
 
 
-def _refuse_other_logins(entry: Mapping[str, Any], name: str, origin: str) -> None:
+def _reject_unsupported_settings(entry: Mapping[str, Any], name: str, origin: str) -> None:
     auth = entry.get("auth")
     if isinstance(auth, dict) and "siderov1" in auth:
-        raise _unusable(
+        raise _config_error(
             origin,
             f"context {name!r} uses Omni authentication (signed requests without a client certificate), which is not "
             "supported",
@@ -139,39 +143,39 @@ def _refuse_other_logins(entry: Mapping[str, Any], name: str, origin: str) -> No
             ),
         )
     if isinstance(auth, dict) and auth.get("basic"):
-        raise _unusable(origin, f"context {name!r} uses password authentication, which Talos nodes do not support")
+        raise _config_error(origin, f"context {name!r} uses password authentication, which Talos nodes do not support")
     if entry.get("proxy-url"):
-        raise _unusable(
+        raise _config_error(
             origin,
             f"context {name!r} uses proxy-url, which etcd-dr does not support",
             "If the nodes are directly reachable, use a copy of the talosconfig without proxy-url.",
         )
 
 
-def _texts(value: object) -> tuple[str, ...]:
+def _as_strings(value: object) -> tuple[str, ...]:
     if isinstance(value, str):
         return (value,) if value else ()
     return tuple(str(item) for item in value if item) if isinstance(value, list) else ()
 
 
-def _pem(entry: Mapping[str, Any], key: str, name: str, origin: str) -> str:
+def _decode_pem(entry: Mapping[str, Any], key: str, name: str, origin: str) -> str:
     encoded = entry.get(key)
     if not isinstance(encoded, str) or not encoded:
-        raise _unusable(origin, f"context {name!r} has no {key} field")
+        raise _config_error(origin, f"context {name!r} has no {key} field")
     try:
         pem = base64.b64decode(encoded, validate=False).decode("ascii")
     except (binascii.Error, UnicodeDecodeError) as error:
-        raise _unusable(origin, f"the {key} field of context {name!r} is not base64-encoded PEM") from error
+        raise _config_error(origin, f"the {key} field of context {name!r} is not base64-encoded PEM") from error
     if "-----BEGIN " not in pem:
-        raise _unusable(origin, f"the {key} field of context {name!r} is not base64-encoded PEM")
+        raise _config_error(origin, f"the {key} field of context {name!r} is not base64-encoded PEM")
     return pem
 
 
-def _pem_unusable(context: TalosContext, message: str) -> ConfigError:
-    return _unusable(context.origin, f"context {context.name!r}: {message}")
+def _credentials_error(context: TalosContext, message: str) -> ConfigError:
+    return _config_error(context.origin, f"context {context.name!r}: {message}")
 
 
-def _unusable(origin: str, message: str, next_step: str = "") -> ConfigError:
+def _config_error(origin: str, message: str, next_step: str = "") -> ConfigError:
     return ConfigError(
         message,
         subject=origin,
@@ -192,7 +196,7 @@ class NodeAddress:
     forward_to: str = ""
 
     def __str__(self) -> str:
-        return host_and_port(self.host, self.port)
+        return join_host_port(self.host, self.port)
 
 
 def parse_address(text: str) -> NodeAddress:
@@ -219,25 +223,25 @@ def parse_address(text: str) -> NodeAddress:
 
 
 @dataclass(frozen=True, slots=True)
-class OwnCertificate:
+class TalosIdentity:
     """The client certificate and the Talos roles that it grants."""
 
     roles: tuple[str, ...]
     certificate: Certificate
 
 
-def own_certificate(context: TalosContext) -> OwnCertificate:
+def parse_client_identity(context: TalosContext) -> TalosIdentity:
     """Parse the client certificate, reporting its roles as the subject. Raises ConfigError if it is invalid."""
     try:
         certificate = x509.load_pem_x509_certificate(context.cert_pem.encode())
-        details = described(certificate, CertificateRole.CLIENT, context.origin)
+        details = describe_certificate(certificate, CertificateRole.CLIENT, context.origin)
     except ValueError as error:
-        raise _pem_unusable(context, "the crt field is not a valid certificate") from error
+        raise _credentials_error(context, "the crt field is not a valid certificate") from error
     roles = tuple(str(item.value) for item in certificate.subject.get_attributes_for_oid(NameOID.ORGANIZATION_NAME))
-    return OwnCertificate(roles, replace(details, subject=", ".join(roles)))
+    return TalosIdentity(roles, replace(details, subject=", ".join(roles)))
 
 
-def tls_context(context: TalosContext) -> ssl.SSLContext:
+def create_tls_context(context: TalosContext) -> ssl.SSLContext:
     """Create a mutual TLS context without writing the key to disk. Raises ConfigError for invalid credentials."""
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     tls.minimum_version = ssl.TLSVersion.TLSv1_2
@@ -245,13 +249,15 @@ def tls_context(context: TalosContext) -> ssl.SSLContext:
     try:
         tls.load_verify_locations(cadata=context.ca_pem)
     except (ssl.SSLError, ValueError) as error:
-        raise _pem_unusable(context, "the ca field is not a valid certificate") from error
+        raise _credentials_error(context, "the ca field is not a valid certificate") from error
     # The `ssl` module loads certificates only from files, so use an in-memory file.
     try:
-        with in_memory(f"{context.cert_pem.rstrip()}\n{context.key_pem}".encode()) as file:
+        with memory_file(f"{context.cert_pem.rstrip()}\n{context.key_pem}".encode()) as file:
             tls.load_cert_chain(f"/proc/self/fd/{file}")
     except (ssl.SSLError, ValueError, OSError) as error:
-        raise _pem_unusable(context, "the crt and key fields do not match, or the key type is not supported") from error
+        raise _credentials_error(
+            context, "the crt and key fields do not match, or the key type is not supported"
+        ) from error
     return tls
 
 
@@ -263,6 +269,6 @@ def authority_id(context: TalosContext) -> int:
     try:
         authority = x509.load_pem_x509_certificate(context.ca_pem.encode())
     except ValueError as error:
-        raise _pem_unusable(context, "the ca field is not a valid certificate") from error
+        raise _credentials_error(context, "the ca field is not a valid certificate") from error
     key = authority.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
     return int.from_bytes(hashlib.sha256(key).digest()[:8], "big")

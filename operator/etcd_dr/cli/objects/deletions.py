@@ -13,44 +13,48 @@ from datetime import UTC, datetime, timedelta
 from itertools import islice
 from typing import TYPE_CHECKING
 
-from etcd_dr.cli.objects.asked import Sources
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.objects.options import SourceResolver
 from etcd_dr.cli.output import Cell, HintBlock, Page, hint_block, table
-from etcd_dr.cli.run import Run
-from etcd_dr.commands import ObjectsList
+from etcd_dr.commands import ObjectsListCommand
 from etcd_dr.documents.objects import DeletionListDocument, LoggedDeletionDocument, UnrecordedPeriodDocument
-from etcd_dr.domain.clock_skew import is_ahead
-from etcd_dr.domain.database import key_of
-from etcd_dr.domain.object_keys import ANY_PREFIX, likely_prefix, normal_prefix
-from etcd_dr.domain.objects.wanted import Wanted
-from etcd_dr.domain.snapshots.selection import parse_moment
-from etcd_dr.domain.text import count, long_duration
-from etcd_dr.domain.text import moment as moment_words
-from etcd_dr.domain.timestamps import time_document
+from etcd_dr.domain.clock_skew import is_in_future
+from etcd_dr.domain.database import parse_record_key
+from etcd_dr.domain.object_keys import ANY_PREFIX, guess_prefix, normalize_etcd_prefix
+from etcd_dr.domain.objects.selector import ObjectSelector
+from etcd_dr.domain.snapshots.selection import parse_time_selector
+from etcd_dr.domain.text import format_count, format_prose_duration, format_timestamp
+from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import SnapshotNotFound, UsageError
 from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
-    from etcd_dr.workflows.objects.logged import Gap, LoggedObjects  # Loads numpy.
+    from etcd_dr.workflows.objects.logged import LoggedObjects, UnrecordedInterval  # Loads numpy.
 
-_TOGETHER = timedelta(minutes=1)
+_BURST_INTERVAL = timedelta(minutes=1)
 """Deletions in one namespace that are at most this far apart are treated as a single incident."""
-_MOST_COMMANDS = 5
-_MOST_GAPS = 5
-_UNFIT = {
+_MAX_COMMANDS = 5
+_MAX_GAPS = 5
+_INCOMPATIBLE_WITH_SINCE = {
     "--at": "--since always lists deletions up to the present",
     "--from": "--since uses the change log instead of a snapshot",
     "--selector": "the change log does not record the labels of deleted objects",
 }
 
 
-def preview_hint(invocation: Run, commands: Sequence[str]) -> HintBlock:
+def preview_hint(invocation: Invocation, commands: Sequence[str]) -> HintBlock:
     """Return a hint that lists the commands to preview a restore. The hint is empty if there are no commands."""
     text = hint("To preview the restore, run:", *map(ShellCommand, commands)) if commands else ""
-    return hint_block(invocation.paste.completed(text), label="")
+    return hint_block(invocation.hints.complete(text), label="")
 
 
 def list_logged_deletions(
-    invocation: Run, sources: Sources, selection: Wanted, options: ObjectsList, *, now: datetime
+    invocation: Invocation,
+    sources: SourceResolver,
+    selection: ObjectSelector,
+    options: ObjectsListCommand,
+    *,
+    now: datetime,
 ) -> None:
     """List the deletions in the change log since the `--since` time, newest first.
 
@@ -61,19 +65,19 @@ def list_logged_deletions(
     incompatible = {"--from": options.origin.from_, "--at": options.origin.at, "--selector": selection.labels}
     if option := next((name for name, value in incompatible.items() if value), None):
         raise UsageError(
-            f"this option cannot be used with {option}, because {_UNFIT[option]}",
+            f"this option cannot be used with {option}, because {_INCOMPATIBLE_WITH_SINCE[option]}",
             subject="--since",
             next_step=hint(
                 f"Run the command without {option}:",
                 ShellCommand(f"etcd-dr objects list --deleted --since {shlex.quote(since)}"),
             ),
         )
-    start = parse_moment(since, now=now)
+    start = parse_time_selector(since, now=now)
     with sources.open_log() as logged:
         if not logged.log.spans:
             raise SnapshotNotFound(
                 "there is no change log, so only deletions from the last few minutes can be listed",
-                subject=logged.ports.archive.cluster,
+                subject=logged.dependencies.archive.cluster,
                 next_step=hint(
                     "List the recent deletions:",
                     ShellCommand("etcd-dr objects list --deleted"),
@@ -81,76 +85,78 @@ def list_logged_deletions(
                 ),
             )
         log_end = max(span.until for span in logged.log.spans)
-        if start.moment > log_end and is_ahead(start.moment, now=now):
+        if start.timestamp > log_end and is_in_future(start.timestamp, now=now):
             raise UsageError(
                 "the time is in the future",
-                subject=f"--since {time_document(start.moment)}",
+                subject=f"--since {format_rfc3339(start.timestamp)}",
                 next_step=hint(
                     "Specify a time in the past, for example:",
                     ShellCommand("etcd-dr objects list --deleted --since 1h"),
                 ),
             )
-        gaps = logged.gaps(start.moment)
-        changes = logged.gone_since(selection, start.moment)
-        rows = [_Logged.of(key_of(change.record), change.revision, at=change.at) for change in changes]
+        gaps = logged.gaps(start.timestamp)
+        changes = logged.deleted_since(selection, start.timestamp)
+        rows = [_DeletionRow.of(parse_record_key(change.record), change.revision, at=change.at) for change in changes]
         for gap in gaps:
-            rows += [_Logged.of(key, gap.revision + 1, gap=gap) for key in logged.vanished_over(gap, selection)]
-    rows = [row for row in rows if prefix is None or row.etcd_prefix == normal_prefix(prefix)]
-    rows.sort(key=lambda row: row.order, reverse=True)
+            rows += [_DeletionRow.of(key, gap.revision + 1, gap=gap) for key in logged.deleted_during(gap, selection)]
+    rows = [row for row in rows if prefix is None or row.etcd_prefix == normalize_etcd_prefix(prefix)]
+    rows.sort(key=lambda row: row.sort_key, reverse=True)
     if start.assumption:
-        invocation.note(f"interpreted the time as {time_document(start.moment)}, assuming {start.assumption}")
-    for line in _covered_lines(logged, start.moment, gaps, now=now):
-        invocation.note(invocation.paste.completed(line))
-    if not rows and start.moment <= log_end:
+        invocation.note(f"interpreted the time as {format_rfc3339(start.timestamp)}, assuming {start.assumption}")
+    for line in _coverage_notes(logged, start.timestamp, gaps, now=now):
+        invocation.note(invocation.hints.complete(line))
+    if not rows and start.timestamp <= log_end:
         invocation.note("no matching deletions found in this time range (recreated objects are not listed)")
 
     def page() -> Page:
         cells: list[tuple[Cell, ...]] = []
         for row in rows:
             after = "after " if row.deleted_between else ""
-            when = f"{after}{moment_words(row.since)}" if row.since is not None else ""
+            when = f"{after}{format_timestamp(row.since)}" if row.since is not None else ""
             cells.append((when, row.namespace or "-", f"{row.resource}/{row.name}", row.revision))
         if rows:
             yield table(("DELETED", "NAMESPACE", "OBJECT", "REVISION"), cells, right=("REVISION",))
-        yield preview_hint(invocation, list(islice(_commands(rows), _MOST_COMMANDS)))
+        yield preview_hint(invocation, list(islice(_preview_commands(rows), _MAX_COMMANDS)))
 
     document = DeletionListDocument(
         source="log",
-        since=start.moment,
+        since=start.timestamp,
         gaps=[UnrecordedPeriodDocument(since=gap.since, until=gap.until) for gap in gaps],
         counts=[],
         objects=[row.to_document() for row in rows],
     )
-    invocation.answer(document, page)
+    invocation.print_result(document, page)
 
 
-def _covered_lines(logged: LoggedObjects, since: datetime, gaps: Sequence[Gap], *, now: datetime) -> Iterator[str]:
+def _coverage_notes(
+    logged: LoggedObjects, since: datetime, gaps: Sequence[UnrecordedInterval], *, now: datetime
+) -> Iterator[str]:
     """Yield notes that describe the searched time range and any gaps in the change log."""
     log_start = min(span.since for span in logged.log.spans)
     log_end = max(span.until for span in logged.log.spans)
     if since > log_end:
         yield hint(
-            f"The change log ends at {moment_words(log_end)}. To list the deletions in etcd's recent history, run:",
+            f"The change log ends at {format_timestamp(log_end)}. To list the deletions in etcd's recent history, run:",
             ShellCommand("etcd-dr objects list --deleted"),
         )
     else:
-        yield f"Searched the change log from {moment_words(max(log_start, since))} to {moment_words(log_end)}."
-    for gap in gaps[:_MOST_GAPS]:
+        yield f"Searched the change log from {format_timestamp(max(log_start, since))} to {format_timestamp(log_end)}."
+    for gap in gaps[:_MAX_GAPS]:
         detail = (
             "Deletions in this gap were detected by comparing snapshots."
-            if gap.around
+            if gap.adjacent_snapshots
             else "Deletions in this gap are not listed."
         )
-        length = long_duration(gap.until - gap.since)
-        yield f"Nothing was recorded from {moment_words(gap.since)} to {moment_words(gap.until)} ({length}). {detail}"
-    if len(gaps) > _MOST_GAPS:
-        yield f"{count(len(gaps) - _MOST_GAPS, 'older gap')} not shown. To list all gaps, use -o json."
-    if not logged.log.is_followed(now=now):
+        length = format_prose_duration(gap.until - gap.since)
+        yield f"Nothing was recorded from {format_timestamp(gap.since)} to {format_timestamp(gap.until)} ({length}). {detail}"
+    if len(gaps) > _MAX_GAPS:
+        yield f"{format_count(len(gaps) - _MAX_GAPS, 'older gap')} not shown. To list all gaps, use -o json."
+    if not logged.log.is_recording(now=now):
         yield hint("Continuous recording has stopped. To find the cause, run:", ShellCommand("etcd-dr health"))
 
 
 @dataclass(frozen=True, slots=True)
-class _Logged:
+class _DeletionRow:
     """A deletion found by searching the change log. The object still existed at `revision - 1`.
 
     `deleted_at` is accurate to the second. If the deletion happened during a gap in the log, `deleted_between` is set
@@ -166,20 +172,22 @@ class _Logged:
     etcd_prefix: str
 
     @classmethod
-    def of(cls, key: bytes, revision: int, *, at: datetime | None = None, gap: Gap | None = None) -> _Logged:
-        location = ANY_PREFIX.place_of(key)
+    def of(
+        cls, key: bytes, revision: int, *, at: datetime | None = None, gap: UnrecordedInterval | None = None
+    ) -> _DeletionRow:
+        location = ANY_PREFIX.parse_key(key)
         if location is None:
             raise AssertionError("only Kubernetes objects can be listed")
         return cls(
             namespace=location.rest[0] if len(location.rest) > 1 else None,
             resource=f"{location.resource}.{location.group}"
-            if location.group and not location.own_resource
+            if location.group and not location.built_in_resource
             else location.resource,
             name=location.rest[-1],
             deleted_at=at.replace(microsecond=0) if at is not None else None,
             deleted_between=(gap.since.replace(microsecond=0), gap.until) if gap is not None else None,
             revision=revision,
-            etcd_prefix=likely_prefix(key),
+            etcd_prefix=guess_prefix(key),
         )
 
     @property
@@ -188,7 +196,7 @@ class _Logged:
         return self.deleted_at or (self.deleted_between[0] if self.deleted_between else None)
 
     @property
-    def order(self) -> tuple[bool, datetime, int]:
+    def sort_key(self) -> tuple[bool, datetime, int]:
         return self.since is not None, self.since or datetime.min.replace(tzinfo=UTC), self.revision
 
     def to_document(self) -> LoggedDeletionDocument:
@@ -208,10 +216,10 @@ class _DeletionBurst:
     """A series of closely spaced deletions in one namespace."""
 
     namespace: str
-    earliest: _Logged
+    earliest: _DeletionRow
 
 
-def _commands(rows: Sequence[_Logged]) -> Iterator[str]:
+def _preview_commands(rows: Sequence[_DeletionRow]) -> Iterator[str]:
     """Yield a dry-run restore command for the state before each burst of deletions. `rows` must be newest first."""
     bursts: list[_DeletionBurst] = []
     for row in rows:
@@ -234,4 +242,4 @@ def _commands(rows: Sequence[_Logged]) -> Iterator[str]:
 
 
 def _is_soon_after(later: datetime | None, at: datetime | None) -> bool:
-    return later is None or at is None or later - at <= _TOGETHER
+    return later is None or at is None or later - at <= _BURST_INTERVAL

@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
-from etcd_dr.cli.output import STYLE_OF, Page, hint_block, table
-from etcd_dr.cli.recovery.session import NodeSearch, open_session
-from etcd_dr.cli.run import Run
-from etcd_dr.commands import Restore
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import STATUS_STYLES, Page, hint_block, table
+from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
+from etcd_dr.commands import RestoreCommand
 from etcd_dr.documents.recovery import RestoreDryRunDocument, RestorePrerequisiteDocument
-from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed, passed, worst
+from etcd_dr.domain.readiness.kit import KitCheck, KitResult, failed_check, passed_check, worst_result
 from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.errors import EtcdDrError
 from etcd_dr.hints import hint
 from etcd_dr.wiring.members import node_access
 from etcd_dr.wiring.recovery import restore_check_ports
 from etcd_dr.workflows.recovery.prerequisites import check_healthy_talos, check_plan, check_prerequisites
-from etcd_dr.workflows.recovery.session import Choice, Session
+from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoverySession
 
 _VERDICTS = {
     KitResult.PASSED: (0, "This machine is ready to run a restore."),
@@ -26,24 +26,24 @@ _VERDICTS = {
 }
 
 
-def check_restore(invocation: Run, options: Restore, choice: Choice) -> int:
+def check_restore(invocation: Invocation, options: RestoreCommand, choice: RecoveryChoice) -> int:
     # Restoring a healthy cluster requires --roll-back. Assume that flag, so that the plan matches a real restore.
     choice = replace(choice, options=replace(choice.options, roll_back=True))
     with open_session(
         invocation, state_dir=options.state_dir, changes_cluster=True, nodes=NodeSearch.CHECKED
     ) as session:
         cluster = session.layout.cluster
-        checks = [_for_table(check, invocation) for check in _checks(session, choice)]
-    result = worst(checks)
+        checks = [_format_check(check, invocation) for check in _run_checks(session, choice)]
+    result = worst_result(checks)
     status, verdict = _VERDICTS[result]
 
     def page() -> Page:
-        rows = [(check.name, (check.result.value, STYLE_OF[check.result]), check.detail) for check in checks]
+        rows = [(check.name, (check.result.value, STATUS_STYLES[check.result]), check.detail) for check in checks]
         yield table(("CHECK", "RESULT", "DETAIL"), rows)
         for check in checks:
             if check.next_step:
                 yield ["", hint_block(check.next_step, label=f"next ({check.name}): ")]
-        yield ["", (f"{verdict} Nothing was changed.", STYLE_OF[result])]
+        yield ["", (f"{verdict} Nothing was changed.", STATUS_STYLES[result])]
 
     documents = [
         RestorePrerequisiteDocument(
@@ -51,22 +51,22 @@ def check_restore(invocation: Run, options: Restore, choice: Choice) -> int:
         )
         for check in checks
     ]
-    invocation.answer(RestoreDryRunDocument(cluster=cluster, result=result.value, checks=documents), page)
+    invocation.print_result(RestoreDryRunDocument(cluster=cluster, result=result.value, checks=documents), page)
     return status
 
 
-def _for_table(check: KitCheck, invocation: Run) -> KitCheck:
+def _format_check(check: KitCheck, invocation: Invocation) -> KitCheck:
     """Shorten the check's detail to one line, and move any advice into `next_step`."""
     next_step = hint(problem_advice(check.detail), check.next_step)
-    return replace(check, detail=problem_summary(check.detail), next_step=invocation.paste.completed(next_step))
+    return replace(check, detail=problem_summary(check.detail), next_step=invocation.hints.complete(next_step))
 
 
-def _checks(session: Session, choice: Choice) -> Iterator[KitCheck]:
-    overview = session.look(choice)
+def _run_checks(session: RecoverySession, choice: RecoveryChoice) -> Iterator[KitCheck]:
+    overview = session.assess(choice)
     ports = restore_check_ports(session.target, session.archive, state_dir=session.state_dir)
     checks = list(
         check_prerequisites(
-            overview.survey,
+            overview.result,
             overview.restored_snapshot,
             overview.candidates,
             ports=ports,
@@ -77,21 +77,21 @@ def _checks(session: Session, choice: Choice) -> Iterator[KitCheck]:
     if overview.assessment.is_talos:
         checks.append(_check_talos_role(session))
     yield from checks
-    if worst(checks) is KitResult.FAILED or overview.restored_snapshot is None:
+    if worst_result(checks) is KitResult.FAILED or overview.restored_snapshot is None:
         return
     try:
-        if overview.assessment.is_talos and overview.assessment.is_held:
+        if overview.assessment.is_talos and overview.assessment.has_quorum:
             yield from check_healthy_talos(overview.assessment, overview.restored_snapshot, ports)
         else:
             yield from check_plan(
                 overview.candidates, lambda method: session.plan(overview, choice.options, method), ports
             )
     except EtcdDrError as error:
-        yield failed("plan", str(error), error.next_step)
+        yield failed_check("plan", str(error), error.next_step)
 
 
-def _check_talos_role(session: Session) -> KitCheck:
+def _check_talos_role(session: RecoverySession) -> KitCheck:
     for node in node_access(session.target, session.context):
         if node.failure is not None:
-            return failed("talosconfig", node.failure.message, node.failure.next_step)
-    return passed("talosconfig", "the talosconfig has the os:admin role")
+            return failed_check("talosconfig", node.failure.message, node.failure.next_step)
+    return passed_check("talosconfig", "the talosconfig has the os:admin role")

@@ -2,30 +2,30 @@
 
 from __future__ import annotations
 
-from etcd_dr.cli.output import Part, Screen, draw, hint_block
-from etcd_dr.cli.recovery.prompts import Questions
-from etcd_dr.cli.recovery.session import open_session
-from etcd_dr.cli.run import Run, confirm
-from etcd_dr.commands import RecoverRelease
+from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.output import PageElement, Screen, draw, hint_block
+from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.cli.recovery.session_setup import open_session
+from etcd_dr.commands import RecoverReleaseCommand
 from etcd_dr.documents.recovery import SchedulingBlockedDocument, SchedulingUnblockedDocument
-from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery.journal import JournalProgress
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane
-from etcd_dr.workflows.recovery.run import end_hold
-from etcd_dr.workflows.recovery.session import Session
+from etcd_dr.workflows.recovery.run import unblock_scheduling
+from etcd_dr.workflows.recovery.session import RecoverySession
 
-_SECONDS = 120.0
-_HELD = (
+_TIMEOUT_SECONDS = 120.0
+_BLOCKING_EXPLANATION = (
     "Pods in which etcd is running are not affected. New pods stay Pending because of a scheduling gate. If etcd is "
     "crashing in a pod, that pod is recreated and also stays Pending."
 )
 
 
-def hold(invocation: Run) -> None:
+def hold(invocation: Invocation) -> None:
     with open_session(invocation) as session:
-        is_new = _need_set(session).hold(stops_failing=True, deadline=_SECONDS)
+        is_new = _require_statefulset(session).hold(stops_failing=True, deadline=_TIMEOUT_SECONDS)
         cluster = session.layout.cluster
         next_step = hint(
             "Assess the cluster:",
@@ -33,23 +33,23 @@ def hold(invocation: Run) -> None:
             "Pod scheduling stays blocked until a recovery ends. To unblock it earlier, run:",
             ShellCommand("etcd-dr recover release"),
         )
-        lines: list[Part] = [
-            f"Pod scheduling is {'now' if is_new else 'already'} blocked for {_name(session)}.",
-            _HELD,
-            hint_block(invocation.paste.completed(next_step)),
+        lines: list[PageElement] = [
+            f"Pod scheduling is {'now' if is_new else 'already'} blocked for {_statefulset_label(session)}.",
+            _BLOCKING_EXPLANATION,
+            hint_block(invocation.hints.complete(next_step)),
         ]
-        invocation.answer(SchedulingBlockedDocument(cluster=cluster, is_held=True, was_held=not is_new), lines)
+        invocation.print_result(SchedulingBlockedDocument(cluster=cluster, is_held=True, was_held=not is_new), lines)
 
 
-def release(invocation: Run, options: RecoverRelease) -> None:
+def release(invocation: Invocation, options: RecoverReleaseCommand) -> None:
     with open_session(invocation) as session:
-        plane = _need_set(session)
+        plane = _require_statefulset(session)
         cluster = session.layout.cluster
-        if (unfinished := _unfinished(session)) is not None:
+        if (unfinished := _find_unfinished_recovery(session)) is not None:
             raise UsageError(
                 f"cannot unblock pod scheduling, because recovery {unfinished} has not finished. The members would "
                 "start with partially recovered data",
-                subject=_name(session),
+                subject=_statefulset_label(session),
                 next_step=hint(
                     "Pod scheduling is unblocked automatically when the recovery ends. To resume the recovery, run:",
                     ShellCommand(f"etcd-dr recover resume {unfinished}"),
@@ -57,51 +57,54 @@ def release(invocation: Run, options: RecoverRelease) -> None:
                     ShellCommand(f"etcd-dr recover abort {unfinished}"),
                 ),
             )
-        if waiting := plane.release(deadline=_SECONDS):
+        if waiting := plane.release(deadline=_TIMEOUT_SECONDS):
             warning = (
                 f"if you unblock pod scheduling, etcd starts in {', '.join(waiting)}. Pods without data may "
                 "bootstrap an empty cluster"
             )
             check_hint = hint("To check the pods' data first, run:", ShellCommand("etcd-dr recover assess"))
-            confirm(invocation, warning, cluster=cluster, yes=options.yes, look_first=check_hint)
-            waiting = plane.release(starts_waiting=True, deadline=_SECONDS)
+            confirm(invocation, warning, cluster=cluster, yes=options.yes, preview_hint=check_hint)
+            waiting = plane.release(starts_waiting=True, deadline=_TIMEOUT_SECONDS)
         started = f" Started: {', '.join(waiting)}." if waiting else ""
         document = SchedulingUnblockedDocument(cluster=cluster, is_held=False, started=list(waiting))
-        invocation.answer(
+        invocation.print_result(
             document,
-            f"Unblocked pod scheduling for {_name(session)} and restored its pod template and update "
+            f"Unblocked pod scheduling for {_statefulset_label(session)} and restored its pod template and update "
             f"strategy.{started}",
         )
 
 
-def offer_to_block_scheduling(session: Session, prompter: Questions) -> bool:
+def offer_to_block_scheduling(session: RecoverySession, prompter: Prompter) -> bool:
     """Offer to block pod scheduling if etcd runs in a StatefulSet, and return whether this call blocked it."""
     plane = session.control_plane
     screen = prompter.screen
-    if plane is None or not platform_named(plane.platform).makes_members_anew:
+    if plane is None or not get_platform(plane.platform).recreates_members:
         return False
     if session.is_statefulset_held():
-        draw(screen, f"Pod scheduling is already blocked for {_name(session)}.", _HELD)
+        draw(screen, f"Pod scheduling is already blocked for {_statefulset_label(session)}.", _BLOCKING_EXPLANATION)
         return False
     draw(
         screen,
         "A StatefulSet starts etcd on an empty PVC within seconds, which can bootstrap an empty cluster.",
-        f"To prevent this, block pod scheduling. {_HELD}",
+        f"To prevent this, block pod scheduling. {_BLOCKING_EXPLANATION}",
     )
-    if prompter.choose(f"Block pod scheduling for {_name(session)} now?", ("yes", "no"), default="yes") != "yes":
+    if (
+        prompter.choose(f"Block pod scheduling for {_statefulset_label(session)} now?", ("yes", "no"), default="yes")
+        != "yes"
+    ):
         return False
-    return plane.hold(stops_failing=True, deadline=_SECONDS)
+    return plane.hold(stops_failing=True, deadline=_TIMEOUT_SECONDS)
 
 
-def unblock_scheduling(session: Session, screen: Screen) -> None:
+def unblock_and_report(session: RecoverySession, screen: Screen) -> None:
     """Undo `offer_to_block_scheduling` and print any warnings."""
-    for warning in end_hold(_need_set(session)):
-        draw(screen, hint_block(session.completed(warning), label="warning: "))
+    for warning in unblock_scheduling(_require_statefulset(session)):
+        draw(screen, hint_block(session.complete_commands(warning), label="warning: "))
 
 
-def _need_set(session: Session) -> ControlPlane:
+def _require_statefulset(session: RecoverySession) -> ControlPlane:
     plane = session.control_plane
-    if plane is None or not platform_named(plane.platform).makes_members_anew:
+    if plane is None or not get_platform(plane.platform).recreates_members:
         raise UsageError(
             "`recover hold` and `recover release` apply only to etcd in a StatefulSet, and no StatefulSet is specified",
             next_step=hint(
@@ -113,18 +116,18 @@ def _need_set(session: Session) -> ControlPlane:
     return plane
 
 
-def _name(session: Session) -> str:
-    section = session.target.need_control_plane().pods
+def _statefulset_label(session: RecoverySession) -> str:
+    section = session.target.require_control_plane().pods
     return f"StatefulSet {section.statefulset if section else ''}"
 
 
-def _unfinished(session: Session) -> str | None:
+def _find_unfinished_recovery(session: RecoverySession) -> str | None:
     """Return the ID of an unfinished recovery recorded in the store or on this machine, or None if there is none."""
-    if (lock := session.lock()) is not None:
+    if (lock := session.find_lock()) is not None:
         return lock.recovery_id
     journal = session.journal()
     for recovery_id in journal.recovery_ids():
         entries = journal.entries(recovery_id)
-        if entries and not JournalProgress.of(entries).state.is_over:
+        if entries and not JournalProgress.of(entries).state.is_terminal:
             return recovery_id
     return None

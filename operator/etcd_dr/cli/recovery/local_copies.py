@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from etcd_dr.adapters.local_copies import LocalCopy
 from etcd_dr.cli.output import Page
 from etcd_dr.documents.recovery import UnencryptedCopyDocument
-from etcd_dr.domain.text import size
+from etcd_dr.domain.text import format_size
 
 
 def copy_document(copy: LocalCopy) -> UnencryptedCopyDocument:
@@ -19,10 +19,10 @@ def copies_page(copies: Sequence[LocalCopy]) -> Page:
     """Yield each copy with its size, and the commands that delete the copies."""
     if not copies:
         return
-    total = size(sum(copy.size_bytes for copy in copies))
+    total = format_size(sum(copy.size_bytes for copy in copies))
     yield ["", (f"Unencrypted copies of etcd's data remain on this machine ({total}):", "doubtful")]
     for copy in copies:
-        yield f"  {size(copy.size_bytes):>8}  {copy.path}", "whole"
+        yield f"  {format_size(copy.size_bytes):>8}  {copy.path}", "whole"
     yield (
         "These copies contain every key and value, including any Secrets. They may be the only copies of the old data."
     )

@@ -7,24 +7,24 @@ from collections.abc import Sequence
 from functools import partial
 
 from etcd_dr.adapters.platforms.this_host import is_container, is_own_address
-from etcd_dr.cli.detection import combine_errors, detect_for_recovery, restore_with_distribution
+from etcd_dr.cli.detection import combine_errors, detect_for_recovery, managed_cluster_error
+from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw, table
-from etcd_dr.cli.recovery.prompts import Questions
-from etcd_dr.cli.run import Run
+from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.config.target import Target
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, hosts_of
-from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, Server
+from etcd_dr.domain.nodes.distributions import DISTRIBUTIONS, DistributionServer
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.errors import Cancelled, NodeDenied, NothingPossible, StoreError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.nodes.discover import ssh_node_flags
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 
 def find_nodes(
-    invocation: Run, target: Target, archive: Archive | None, context: Context, *, is_required: bool
+    invocation: Invocation, target: Target, archive: Archive | None, context: Context, *, is_required: bool
 ) -> Target:
     """Discover the cluster's nodes and return a target that includes them.
 
@@ -32,7 +32,7 @@ def find_nodes(
     still running, so it may have data that is newer than the snapshot.
     """
     if target.server is not None:
-        raise restore_with_distribution(target.server)
+        raise managed_cluster_error(target.server)
     manifest = None
     if archive is not None and not target.ssh_nodes:
         try:
@@ -42,7 +42,7 @@ def find_nodes(
                 raise
     if manifest is not None:
         _raise_if_not_over_ssh(manifest)
-    confirm = partial(_confirm, invocation, context, manifest)
+    confirm = partial(_confirm_addresses, invocation, context, manifest)
     stored = manifest.topology if manifest is not None else ()
     target, discovery = detect_for_recovery(invocation, target, context, stored=stored, confirm=confirm)
     denied = [node for node in discovery.nodes if isinstance(node.error, NodeDenied)]
@@ -56,9 +56,9 @@ def find_nodes(
 
 def _newest_manifest(archive: Archive) -> Manifest | None:
     """Return the manifest that best describes the current nodes, regardless of which snapshot will be restored."""
-    catalogue = read_catalogue(archive)
+    catalog = read_catalog(archive)
     # Unsigned snapshots are usable here, because the user confirms every address that comes from the store.
-    candidates = [catalogue.newest_proven, *reversed(catalogue.snapshots), *reversed(catalogue.unsigned)]
+    candidates = [catalog.newest_verified, *reversed(catalog.snapshots), *reversed(catalog.unsigned)]
     manifests = [snapshot.manifest for snapshot in candidates if snapshot is not None]
     return next((manifest for manifest in manifests if manifest.topology), next(iter(manifests), None))
 
@@ -75,7 +75,7 @@ def _raise_if_not_over_ssh(manifest: Manifest) -> None:
         )
     for distribution in DISTRIBUTIONS:
         if platform == distribution.program:
-            raise restore_with_distribution(Server(distribution))
+            raise managed_cluster_error(DistributionServer(distribution))
     if any(".svc." in f"{host}." for member in manifest.topology for host in hosts_of(member)):
         raise NothingPossible(
             "this etcd cluster runs in pods, which must be accessed through the Kubernetes API instead of SSH",
@@ -83,8 +83,8 @@ def _raise_if_not_over_ssh(manifest: Manifest) -> None:
         )
 
 
-def _confirm(
-    invocation: Run,
+def _confirm_addresses(
+    invocation: Invocation,
     context: Context,
     manifest: Manifest | None,
     nodes: Sequence[DiscoveredNode],
@@ -116,7 +116,7 @@ def _confirm(
         "Check that these addresses belong to your control-plane nodes. Addresses from the store can be modified by "
         "anyone with write access to it."
     )
-    prompter = Questions(invocation.stdin, screen, subject="", cancellation=context.cancellation, retry_command="")
+    prompter = Prompter(invocation.stdin, screen, subject="", cancellation=context.cancellation, retry_command="")
     if prompter.choose("Connect to these nodes over SSH?", ("yes", "no")) == "no":
         raise Cancelled(
             "the node addresses were not confirmed, so nothing was changed",

@@ -13,12 +13,22 @@ from dataclasses import replace
 from itertools import groupby
 from urllib.parse import urlsplit
 
-from etcd_dr.cli.output import STYLE_OF, Cell, HintBlock, Page, Part, Table, facts, hint_block, table
-from etcd_dr.domain.clock_skew import ago
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.cli.output import (
+    STATUS_STYLES,
+    Cell,
+    HintBlock,
+    Page,
+    PageElement,
+    Table,
+    hint_block,
+    key_value_table,
+    table,
+)
+from etcd_dr.domain.clock_skew import format_time_ago
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.owners import to_pause
-from etcd_dr.domain.nodes.surroundings import Difference
+from etcd_dr.domain.nodes.environment import EnvironmentDifference
+from etcd_dr.domain.nodes.owners import pause_hints
 from etcd_dr.domain.recovery.assessment import (
     Assessment,
     MemberAssessment,
@@ -26,44 +36,51 @@ from etcd_dr.domain.recovery.assessment import (
     QuorumStatus,
     cause_label,
 )
-from etcd_dr.domain.recovery.candidate import Candidate, Way
-from etcd_dr.domain.recovery.estimates import duration_text
-from etcd_dr.domain.recovery.histories import history_text
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.estimates import format_duration_estimate
+from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.problems import problem_summary
 from etcd_dr.domain.recovery.steps import Step
-from etcd_dr.domain.text import count, for_count, moment, plain, size, without_host
+from etcd_dr.domain.text import (
+    escape_unprintable,
+    format_count,
+    format_size,
+    format_timestamp,
+    mask_host,
+    singular_or_plural,
+)
+from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.paste import Paste
 
-STANDING_WORDS = {
+QUORUM_LABELS = {
     QuorumStatus.HELD: ("the cluster has quorum", "good"),
     QuorumStatus.MAY_RETURN: ("quorum is lost, but it can be regained without a restore", "doubtful"),
     QuorumStatus.LOST_FOR_GOOD: ("quorum is permanently lost", "bad"),
     QuorumStatus.CANNOT_TELL: ("cannot determine whether quorum is permanently lost", "doubtful"),
 }
-WAY_WORDS = {
-    Way.NOTHING: "do nothing",
-    Way.RESERVE: "reattach the volumes of deleted PVCs",
-    Way.START: "start the stopped members",
-    Way.REPAIR: "repair the members",
-    Way.REPLACE: "replace a failed member",
-    Way.REBUILD: "rebuild from a surviving member",
-    Way.RESTORE: "restore a snapshot",
+METHOD_LABELS = {
+    RecoveryMethod.NOTHING: "do nothing",
+    RecoveryMethod.RESERVE: "reattach the volumes of deleted PVCs",
+    RecoveryMethod.START: "start the stopped members",
+    RecoveryMethod.REPAIR: "repair the members",
+    RecoveryMethod.REPLACE: "replace a failed member",
+    RecoveryMethod.REBUILD: "rebuild from a surviving member",
+    RecoveryMethod.RESTORE: "restore a snapshot",
 }
 _NAME_PREFIX = re.compile(r"(\S+): (.*)", re.DOTALL)
-_AS_IT_IS = Paste()
+NO_EXTRA_FLAGS = HintCompleter()
 
 
-def with_options(part: Part, complete: Callable[[str], str]) -> Part:
+def complete_hints(part: PageElement, complete: Callable[[str], str]) -> PageElement:
     """Return a page with `complete` applied to each of its hints, so that their commands can be pasted."""
     if isinstance(part, HintBlock):
         return replace(part, text=complete(part.text))
     if part is None or isinstance(part, str | int | tuple | Table):
         return part
-    return [with_options(child, complete) for child in part]
+    return [complete_hints(child, complete) for child in part]
 
 
 def unfinished_recovery_hint(recovery_id: str) -> str:
@@ -87,50 +104,54 @@ def _headline(assessment: Assessment) -> tuple[str, str]:
     """Return the assessment's headline and its style. A data loss warning takes precedence over the quorum status."""
     if assessment.data_warning:
         return assessment.data_warning, "bad"
-    text, style = STANDING_WORDS[assessment.quorum]
-    if not assessment.is_held:
+    text, style = QUORUM_LABELS[assessment.quorum]
+    if not assessment.has_quorum:
         return text, style
     if assessment.alarms:
         return f"{text}, but it has an active alarm ({', '.join(assessment.alarms)})", "bad"
     names = [
         member.name
         for member in assessment.members
-        if member.id is not None and (member.cause or not member.verdict.answers)
+        if member.id is not None and (member.cause or not member.verdict.is_reachable)
     ]
     if names:
-        return f"{text}, but {', '.join(names)} {for_count(len(names), 'needs', 'need')} attention", "doubtful"
+        return f"{text}, but {', '.join(names)} {singular_or_plural(len(names), 'needs', 'need')} attention", "doubtful"
     return text, style
 
 
-def standing_lines(assessment: Assessment, lock: RecoveryLock | None = None, *, paste: Paste | None = None) -> Page:
+def quorum_lines(
+    assessment: Assessment, lock: RecoveryLock | None = None, *, paste: HintCompleter | None = None
+) -> Page:
     """Yield the headline and the warnings that the user must read before starting a recovery.
 
     `lock` is the lock of an unfinished recovery, if any. If `paste` is given, the output suggests a command to restore
     missing data. Omit it if the current command already offers that restore.
     """
     text, style = _headline(assessment)
-    regression = assessment.setback
+    regression = assessment.regression
     yield f"{assessment.cluster}: {text}", style
     if regression is not None:
         yield as_sentence(regression.finding), "bad"
         yield hint_block(regression.advice, label="")
         if paste is not None:
-            yield hint_block(paste.completed(regression.restore_hint), label="")
-    yield from (hint_block(urgent, label="URGENT: ", style="bad") for urgent in assessment.urgent)
-    dispute = "" if regression is not None and assessment.dispute == regression.reason else assessment.dispute
-    yield _warnings([dispute, history_text(assessment)])
+            yield hint_block(paste.complete(regression.restore_hint), label="")
+    yield from (hint_block(urgent, label="URGENT: ", style="bad") for urgent in assessment.urgent_actions)
+    dispute = (
+        "" if regression is not None and assessment.data_conflict == regression.reason else assessment.data_conflict
+    )
+    yield warning_blocks([dispute, describe_histories(assessment)])
     yield f"note: {assessment.reason}" if assessment.data_warning else as_sentence(assessment.reason)
-    if unpaused := to_pause(assessment.owners):
-        yield _listed("Pause these controllers before you start a recovery:", unpaused, style="doubtful")
+    if unpaused := pause_hints(assessment.owners):
+        yield bullet_list("Pause these controllers before you start a recovery:", unpaused, style="doubtful")
     if lock is not None:
         problem = (
             f"recovery {lock.recovery_id} has not finished and blocks any new recovery. It was started by {lock.by} "
-            f"{ago(lock.since, now=assessment.assessed_at)}"
+            f"{format_time_ago(lock.since, now=assessment.assessed_at)}"
         )
-        yield _warnings([hint(problem, unfinished_recovery_hint(lock.recovery_id))])
+        yield warning_blocks([hint(problem, unfinished_recovery_hint(lock.recovery_id))])
 
 
-def _warnings(warnings: Iterable[str], *, style: str = "bad") -> list[HintBlock]:
+def warning_blocks(warnings: Iterable[str], *, style: str = "bad") -> list[HintBlock]:
     return [hint_block(warning, label="warning: ", style=style) for warning in warnings]
 
 
@@ -139,11 +160,11 @@ def _notes(notes: Iterable[str]) -> list[HintBlock]:
 
 
 def _manual_steps(steps: Iterable[str], *, indent: str = "") -> list[HintBlock]:
-    return [hint_block(step, label=f"{indent}manual step: ", style="doubtful") for step in merged(steps)]
+    return [hint_block(step, label=f"{indent}manual step: ", style="doubtful") for step in merge_similar(steps)]
 
 
 def _effects(candidate: Candidate) -> list[HintBlock]:
-    return [_list_item(effect) for effect in merged(f"{item.node}: {item.effect}" for item in candidate.effects)]
+    return [_list_item(effect) for effect in merge_similar(f"{item.node}: {item.effect}" for item in candidate.effects)]
 
 
 def _list_item(text: str) -> HintBlock:
@@ -154,46 +175,51 @@ def assessment_page(
     assessment: Assessment,
     lock: RecoveryLock | None = None,
     *,
-    ways: Sequence[Part] = (),
-    in_full: bool = False,
-    paste: Paste | None = None,
+    methods: Sequence[PageElement] = (),
+    verbose: bool = False,
+    paste: HintCompleter | None = None,
 ) -> Page:
     """Yield the quorum status, the rendered recovery `methods` and the state of each member."""
-    yield standing_lines(assessment, lock, paste=paste)
-    if ways:
-        yield ["", *ways]
-    yield ["", members_page(assessment, in_full=in_full)]
+    yield quorum_lines(assessment, lock, paste=paste)
+    if methods:
+        yield ["", *methods]
+    yield ["", members_page(assessment, verbose=verbose)]
 
 
-def said_of_members(assessment: Assessment) -> frozenset[str]:
+def assessment_sentences(assessment: Assessment) -> frozenset[str]:
     """Return the sentences that the assessment page covers, so that other sections can avoid repeating them."""
     evidence = (sentence for member in assessment.members for sentence in member.evidence)
-    return frozenset([assessment.reason, assessment.dispute, history_text(assessment), *evidence])
+    return frozenset([assessment.reason, assessment.data_conflict, describe_histories(assessment), *evidence])
 
 
-def members_page(assessment: Assessment, *, in_full: bool = True) -> Page:
+def members_page(assessment: Assessment, *, verbose: bool = True) -> Page:
     """Yield the member table and a list of problems. Verbose output includes all evidence and cluster details."""
-    yield _member_table(assessment.members, is_missing_data=assessment.setback is not None)
-    if in_full:
+    yield _member_table(assessment.members, is_missing_data=assessment.regression is not None)
+    if verbose:
         for member in assessment.members:
             evidence = [sentence.removeprefix(f"{member.node}: ") for sentence in member.evidence]
-            yield _listed(f"{member.name or member.node}:", evidence)
+            yield bullet_list(f"{member.name or member.node}:", evidence)
     else:
         yield map(_list_item, _member_problems(assessment.members))
-    yield _listed("To find out whether quorum is permanently lost:", [*merged(assessment.would_tell, named="MEMBER")])
+    yield bullet_list(
+        "To find out whether quorum is permanently lost:",
+        [*merge_similar(assessment.diagnostic_steps, placeholder="MEMBER")],
+    )
     source, *notes = assessment.notes or ("",)
-    if not in_full:
+    if not verbose:
         yield _notes(notes)
         return
     details = []
     if assessment.cluster_id is not None:
-        details.append(f"{assessment.identity_label} {id_text(assessment.cluster_id)}")
+        details.append(f"{assessment.cluster_id_label} {format_etcd_id(assessment.cluster_id)}")
     if assessment.etcd_version:
         details.append(f"etcd {assessment.etcd_version}")
-    if assessment.highest_revision_seen:  # This is 0 if only the Talos API was queried, which reports no revision.
-        details.append(f"highest known revision {assessment.highest_revision_seen}")
+    if assessment.highest_observed_revision:  # This is 0 if only the Talos API was queried, which reports no revision.
+        details.append(f"highest known revision {assessment.highest_observed_revision}")
     if assessment.last_alive_at is not None:
-        details.append(f"last known to be available {ago(assessment.last_alive_at, now=assessment.assessed_at)}")
+        details.append(
+            f"last known to be available {format_time_ago(assessment.last_alive_at, now=assessment.assessed_at)}"
+        )
     yield ["", *([", ".join(details)] if details else []), _notes([source, *notes])]
 
 
@@ -201,10 +227,10 @@ def _member_problems(members: Iterable[MemberAssessment]) -> Iterator[str]:
     """Yield the problem of each unhealthy member, merging messages that differ only in the hostname."""
     problems: dict[str, list[tuple[str, str]]] = {}
     for member in members:
-        if member.evidence and (member.cause or not member.verdict.answers):
+        if member.evidence and (member.cause or not member.verdict.is_reachable):
             problem = member.evidence[-1].removeprefix(f"{member.node}: ")
             host = urlsplit(member.endpoint).hostname or ""
-            problems.setdefault(without_host(problem, host), []).append((member.name or member.node, problem))
+            problems.setdefault(mask_host(problem, host), []).append((member.name or member.node, problem))
     for shared, affected in problems.items():
         texts = {problem for _, problem in affected}
         yield f"{', '.join(name for name, _ in affected)}: {texts.pop() if len(texts) == 1 else shared}"
@@ -214,16 +240,16 @@ def _member_table(members: Iterable[MemberAssessment], *, is_missing_data: bool)
     def verdict(member: MemberAssessment) -> Cell:
         if is_missing_data and member.verdict is MemberVerdict.HEALTHY:
             return ", ".join(filter(None, ("running, data missing", cause_label(member.cause)))), "bad"
-        return _verdict(member), STYLE_OF[member.verdict]
+        return _format_verdict(member), STATUS_STYLES[member.verdict]
 
     rows = (
         (
-            member.name or (id_text(member.id) if member.id is not None else None),
+            member.name or (format_etcd_id(member.id) if member.id is not None else None),
             member.node or None,
             verdict(member),
             member.revision,
             member.raft_term,
-            None if member.database_bytes is None else size(member.database_bytes),
+            None if member.database_bytes is None else format_size(member.database_bytes),
         )
         for member in members
     )
@@ -231,21 +257,21 @@ def _member_table(members: Iterable[MemberAssessment], *, is_missing_data: bool)
     return table(headings, rows, right=headings[3:], unknown="-")
 
 
-def _verdict(member: MemberAssessment) -> str:
+def _format_verdict(member: MemberAssessment) -> str:
     role = "" if member.is_voter or member.verdict is MemberVerdict.LEARNER else ", learner"
     if member.id is None and not member.is_voter:
         role = ", not a member"  # The node is configured, but it is not in the member list.
     cause = f", {cause_label(member.cause)}" if member.cause else ""
-    is_rejected = member.refuses_us and member.verdict in (MemberVerdict.DOWN, MemberVerdict.UNKNOWN)
+    is_rejected = member.rejects_client and member.verdict in (MemberVerdict.DOWN, MemberVerdict.UNKNOWN)
     return f"{'connection rejected' if is_rejected else member.verdict.label}{role}{cause}"
 
 
 def candidate_page(
     candidates: Sequence[Candidate],
     *,
-    paste: Paste | None = _AS_IT_IS,
-    known: Collection[str] = (),
-    in_full: bool = True,
+    paste: HintCompleter | None = NO_EXTRA_FLAGS,
+    already_shown: Collection[str] = (),
+    verbose: bool = True,
 ) -> Page:
     """Yield a numbered list of the available recovery methods, followed by the unavailable ones.
 
@@ -255,12 +281,12 @@ def candidate_page(
     for number, candidate in possible:
         if candidate is not possible[0][1]:
             yield ""
-        yield candidate_block(candidate, number=number, paste=paste, known=known, in_full=in_full)
-        known = {*known, *candidate.reasons}
+        yield candidate_block(candidate, number=number, paste=paste, already_shown=already_shown, verbose=verbose)
+        already_shown = {*already_shown, *candidate.reasons}
     impossible: dict[str, list[Candidate]] = {}
     for candidate in candidates:
-        is_redundant = candidate.way is Way.NOTHING and any(
-            sentence and sentence in candidate.obstacle for sentence in known
+        is_redundant = candidate.way is RecoveryMethod.NOTHING and any(
+            sentence and sentence in candidate.obstacle for sentence in already_shown
         )
         if not candidate.is_possible and not is_redundant:
             impossible.setdefault(candidate.obstacle, []).append(candidate)
@@ -268,7 +294,7 @@ def candidate_page(
         yield [*([""] if possible else []), "Methods that cannot be used:"]
     shown_steps: set[str] = set()
     for obstacle, group in impossible.items():
-        reason = problem_summary(obstacle) if obstacle in known else obstacle
+        reason = problem_summary(obstacle) if obstacle in already_shown else obstacle
         yield _list_item(f"{_method_names(group)}: {reason}")
         manual_steps = [step for candidate in group for step in candidate.manual_steps if step not in shown_steps]
         yield _manual_steps(dict.fromkeys(manual_steps), indent="  ")
@@ -282,12 +308,12 @@ def _method_names(candidates: Sequence[Candidate]) -> str:
         targets = ", ".join(
             _target_label(candidate) for candidate in candidates if candidate.way is method and candidate.target
         )
-        names.append(f"{WAY_WORDS[method]} ({targets})" if targets else WAY_WORDS[method])
+        names.append(f"{METHOD_LABELS[method]} ({targets})" if targets else METHOD_LABELS[method])
     return ", ".join(names)
 
 
 def _target_label(candidate: Candidate) -> str:
-    if candidate.way is Way.REPAIR and candidate.target in tuple(Cause):
+    if candidate.way is RecoveryMethod.REPAIR and candidate.target in tuple(Cause):
         return cause_label(Cause(candidate.target))
     return candidate.target.replace(",", ", ")
 
@@ -296,36 +322,36 @@ def candidate_block(
     candidate: Candidate,
     *,
     number: int | None = None,
-    paste: Paste | None = _AS_IT_IS,
-    known: Collection[str] = (),
-    in_full: bool = True,
+    paste: HintCompleter | None = NO_EXTRA_FLAGS,
+    already_shown: Collection[str] = (),
+    verbose: bool = True,
 ) -> list[HintBlock]:
     """Render a recovery method with its data loss, its warnings and the command to plan it."""
     mark = "  (recommended)" if candidate.is_recommended and number is not None else ""
-    reasons = [problem_summary(reason) if reason in known else reason for reason in candidate.because]
+    reasons = [problem_summary(reason) if reason in already_shown else reason for reason in candidate.because]
     blocks = [
-        hint_block(loss_words(candidate.loss), label="data loss: ", style=loss_style(candidate.loss)),
-        *_warnings(candidate.warnings),
+        hint_block(describe_loss(candidate.loss), label="data loss: ", style=loss_style(candidate.loss)),
+        *warning_blocks(candidate.warnings),
         *(hint_block(reason, label="requires confirmation: ", style="doubtful") for reason in reasons),
     ]
     if candidate.command and number is not None and paste is not None:
-        command = ShellCommand(paste.command(candidate.command))
+        command = ShellCommand(paste.complete_command(candidate.command))
         blocks.append(hint_block(hint("To plan this recovery, run:", command), label=""))
     blocks += _manual_steps(candidate.manual_steps)
-    blocks += _notes(reason for reason in candidate.reasons if reason not in (*known, *candidate.warnings))
-    if in_full:
-        if candidate.summary != way_title(candidate):
+    blocks += _notes(reason for reason in candidate.reasons if reason not in (*already_shown, *candidate.warnings))
+    if verbose:
+        if candidate.summary != method_title(candidate):
             blocks.append(hint_block(candidate.summary, label="summary: "))
         blocks += _effects(candidate)
         if candidate.expected_seconds:  # doing nothing takes no time, and was not measured
-            estimate = f"about {duration_text(candidate.expected_seconds)}, based on typical step durations"
+            estimate = f"about {format_duration_estimate(candidate.expected_seconds)}, based on typical step durations"
             blocks.append(hint_block(estimate, label="estimated time: "))
     label = "  " if number is None else f"{number}  "
-    title = hint_block(f"{way_title(candidate)}{mark}", label=label, style="strong")
+    title = hint_block(f"{method_title(candidate)}{mark}", label=label, style="strong")
     return [title, *(replace(block, label=" " * len(label) + block.label) for block in blocks)]
 
 
-def merged(sentences: Iterable[str], *, named: str = "") -> Iterator[str]:
+def merge_similar(sentences: Iterable[str], *, placeholder: str = "") -> Iterator[str]:
     """Yield the sentences, merging those that differ only in a leading `NAME: `.
 
     If `placeholder` is given, it replaces further occurrences of the name in a merged sentence.
@@ -337,27 +363,27 @@ def merged(sentences: Iterable[str], *, named: str = "") -> Iterator[str]:
             groups[sentence] = [("", sentence)]
             continue
         name, text = match.groups()
-        shared = text.replace(f" {name}", f" {named}") if named else text
+        shared = text.replace(f" {name}", f" {placeholder}") if placeholder else text
         groups.setdefault(f": {shared}", []).append((name, sentence))
     for shared, group in groups.items():
         yield ", ".join(name for name, _ in group) + shared if len(group) > 1 else group[0][1]
 
 
-def loss_words(loss: Loss) -> str:
+def describe_loss(loss: Loss) -> str:
     """Return a one-line description of the data loss, adding any known totals that its text does not mention."""
-    numbers = [duration_text(loss.seconds)] if loss.seconds else []
-    numbers += [count(loss.revisions, "revision")] if loss.revisions else []
-    numbers += [count(loss.keys, "key")] if loss.keys else []
+    numbers = [format_duration_estimate(loss.seconds)] if loss.seconds else []
+    numbers += [format_count(loss.revisions, "revision")] if loss.revisions else []
+    numbers += [format_count(loss.keys, "key")] if loss.keys else []
     missing = [number for number in numbers if number not in loss.text]
-    return plain(f"{loss.label} (total: {', '.join(missing)})" if missing else loss.label)
+    return escape_unprintable(f"{loss.label} (total: {', '.join(missing)})" if missing else loss.label)
 
 
-def way_title(candidate: Candidate) -> str:
+def method_title(candidate: Candidate) -> str:
     """Return the display title of a recovery method, including its target."""
     if candidate.moment is not None:
-        return f"restore the cluster to {moment(candidate.moment.at)}"
-    if candidate.way in (Way.REBUILD, Way.RESTORE) and candidate.target:
-        return f"{WAY_WORDS[candidate.way]} ({candidate.target})"
+        return f"restore the cluster to {format_timestamp(candidate.moment.at)}"
+    if candidate.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE) and candidate.target:
+        return f"{METHOD_LABELS[candidate.way]} ({candidate.target})"
     return candidate.summary
 
 
@@ -367,36 +393,36 @@ def loss_style(loss: Loss) -> str:
     return "doubtful" if loss.revisions is None else "good"
 
 
-def answer_lines(plan: Plan) -> list[Part]:
+def plan_summary_lines(plan: Plan) -> list[PageElement]:
     """Return the lines that summarize a plan's recovery method and data loss."""
     loss = plan.chosen.loss
-    return [(way_title(plan.chosen), "strong"), (f"data loss: {loss_words(loss)}", loss_style(loss))]
+    return [(method_title(plan.chosen), "strong"), (f"data loss: {describe_loss(loss)}", loss_style(loss))]
 
 
-def plan_page(plan: Plan, *, known: Collection[str] = (), in_full: bool = False) -> Page:
+def plan_page(plan: Plan, *, already_shown: Collection[str] = (), verbose: bool = False) -> Page:
     """Yield a plan's effects, warnings and manual steps. Verbose output also describes every automated step."""
     chosen = plan.chosen
     discarded = plan.chosen.given_up
-    yield _warnings(chosen.warnings)
+    yield warning_blocks(chosen.warnings)
     yield _effects(chosen)
     yield _manual_steps(chosen.manual_steps)
-    yield _notes(reason for reason in chosen.reasons if reason not in (*known, *chosen.warnings))
-    rows = [("recovery", plan.recovery_id), ("digest", str(plan.digest)), *_source_rows(plan)] if in_full else []
+    yield _notes(reason for reason in chosen.reasons if reason not in (*already_shown, *chosen.warnings))
+    rows = [("recovery", plan.recovery_id), ("digest", str(plan.digest)), *_source_rows(plan)] if verbose else []
     rows += [
         ("unsigned snapshot", f"{snapshot_id} (accepted with --trust-unsigned)")
         for snapshot_id in plan.trusted_unsigned
     ]
     if rows:
-        yield facts(rows)
-    yield _listed("The restore undoes these later changes:", [*discarded.lines] if discarded is not None else [])
-    yield _listed("Discarded writes:", _discarded_writes_lines(plan))
-    yield _listed("Environment differences since the snapshot:", [*map(_difference_hint, plan.surroundings)])
-    if in_full:
+        yield key_value_table(rows)
+    yield bullet_list("The restore undoes these later changes:", [*discarded.lines] if discarded is not None else [])
+    yield bullet_list("Discarded writes:", _discarded_writes_lines(plan))
+    yield bullet_list("Environment differences since the snapshot:", [*map(_difference_hint, plan.surroundings)])
+    if verbose:
         yield ["", _step_rows(plan.steps)]
-    yield _listed("Manual steps after the recovery:", plan.afterwards)
+    yield bullet_list("Manual steps after the recovery:", plan.afterwards)
 
 
-def _difference_hint(difference: Difference) -> str:
+def _difference_hint(difference: EnvironmentDifference) -> str:
     return hint(
         difference.summary,
         f"Before the recovery: {difference.before}" if difference.before else "",
@@ -406,7 +432,7 @@ def _difference_hint(difference: Difference) -> str:
 
 def _discarded_writes_lines(plan: Plan) -> list[str]:
     """Explain where discarded writes are preserved if the plan rolls back a cluster that has quorum."""
-    if plan.way not in (Way.RESTORE, Way.REBUILD) or plan.facts.standing != QuorumStatus.HELD:
+    if plan.method not in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD) or plan.facts.standing != QuorumStatus.HELD:
         return []
     lines = ["The cluster keeps accepting writes until etcd is stopped. Those writes are discarded too."]
     if plan.safety_snapshot_step is None:
@@ -444,15 +470,15 @@ def _step_rows(steps: Sequence[Step]) -> Iterator[HintBlock]:
     width = len(str(len(phases)))
     for number, phase_steps in enumerate(phases, start=1):
         for index, step in enumerate(phase_steps):
-            yield hint_block(_step_words(step), label=f"{'' if index else number:>{width}}  ")
+            yield hint_block(step_label(step), label=f"{'' if index else number:>{width}}  ")
             for name, text in (("why", step.why), ("check", step.check), ("undo", step.undo)):
                 yield hint_block(text, label=f"{'':{width}}    {name}: ", style="weak")
 
 
-def _step_words(step: Step) -> str:
+def step_label(step: Step) -> str:
     """Return the step's title, adding its node unless the title already mentions it."""
     return f"{step.title} ({step.node})" if step.node and step.node not in step.title else step.title
 
 
-def _listed(heading: str, hints: Sequence[str], *, style: str = "") -> list[Part]:
+def bullet_list(heading: str, hints: Sequence[str], *, style: str = "") -> list[PageElement]:
     return ["", (heading, style), *map(_list_item, hints)] if hints else []

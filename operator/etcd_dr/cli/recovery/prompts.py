@@ -10,18 +10,18 @@ from collections.abc import Callable, Sequence
 from typing import TextIO, TypeVar
 
 from etcd_dr.cli.output import Screen, draw, hint_block
-from etcd_dr.cli.process import STOP_WORDS, read_answer
+from etcd_dr.cli.process import STOP_WORDS, read_user_input
 from etcd_dr.cli.recovery.result_pages import instruction_part
-from etcd_dr.domain.recovery.steps import ByHand
-from etcd_dr.domain.text import plain
+from etcd_dr.domain.recovery.steps import ManualStep
+from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation
 
-Answer = TypeVar("Answer")
+_Parsed = TypeVar("_Parsed")
 
 
-class Questions:
+class Prompter:
     """Prompts for input on a terminal. `subject` and `retry_command` appear in the error if the user cancels."""
 
     def __init__(
@@ -41,50 +41,50 @@ class Questions:
         self._subject = subject
         self._cancellation = cancellation
 
-    def stop_if_cancelled(self) -> None:
+    def raise_if_cancelled(self) -> None:
         """Raise Cancelled if a termination signal has been received."""
         if self._cancellation.is_cancelled:
-            raise self._stopped()
+            raise self._cancellation_error()
 
-    def choose(self, question: str, answers: Sequence[str], *, default: str | None = None) -> str:
+    def choose(self, question: str, choices: Sequence[str], *, default: str | None = None) -> str:
         """Prompt until the user enters one of `choices`, and return it.
 
         An empty line selects `default`. Raises Cancelled if the user quits.
         """
-        legend = "/".join(f"[{choice}]" if choice == default else choice for choice in answers)
-        if default is not None or "no" not in answers:
+        legend = "/".join(f"[{choice}]" if choice == default else choice for choice in choices)
+        if default is not None or "no" not in choices:
             legend += ", q to quit"
         while True:
-            response = self._line(f"{question} ({legend}): ").lower()
+            response = self._read_line(f"{question} ({legend}): ").lower()
             if not response and default is not None:
                 return default
-            if response in answers:
+            if response in choices:
                 return response
             if response in STOP_WORDS:
-                raise self._stopped()
-            self.screen.line(f"Invalid answer. Enter one of: {', '.join(answers)}, q")
+                raise self._cancellation_error()
+            self.screen.line(f"Invalid answer. Enter one of: {', '.join(choices)}, q")
 
-    def ask(self, question: str, parse: Callable[[str], Answer]) -> Answer:
+    def prompt(self, question: str, parse: Callable[[str], _Parsed]) -> _Parsed:
         """Prompt for a value and return it parsed. If `parse` raises UsageError, print the error and prompt again."""
         while True:
-            response = self._line(f"{question} (q to quit): ")
+            response = self._read_line(f"{question} (q to quit): ")
             if response.lower() in STOP_WORDS:
-                raise self._stopped()
+                raise self._cancellation_error()
             try:
                 return parse(response)
             except UsageError as error:
-                draw(self.screen, hint_block(hint(f"{plain(str(error))}.", error.next_step), label=""))
+                draw(self.screen, hint_block(hint(f"{escape_unprintable(str(error))}.", error.next_step), label=""))
 
-    def confirm_by_typing(self, question: str, wanted: str) -> None:
+    def confirm_by_typing(self, question: str, expected: str) -> None:
         """Prompt until the user types exactly `expected`. Raises Cancelled if the user quits."""
-        while (response := self._line(f"{question}: ")) != wanted:
+        while (response := self._read_line(f"{question}: ")) != expected:
             if response.lower() in STOP_WORDS:
-                raise self._stopped()
+                raise self._cancellation_error()
             self.screen.line(
-                f"The input does not match. Nothing was changed. Type '{wanted}' to continue, or q to quit."
+                f"The input does not match. Nothing was changed. Type '{expected}' to continue, or q to quit."
             )
 
-    def has_done(self, step: ByHand) -> bool:
+    def confirm_manual_step(self, step: ManualStep) -> bool:
         """Show the instructions for a manual step, and return whether the user confirms that it is complete."""
         draw(self.screen, "", (f"Manual step required{f' on {step.node}' if step.node else ''}:", "strong"))
         draw(self.screen, instruction_part(step.instruction))
@@ -93,16 +93,16 @@ class Questions:
         except Cancelled:
             return False
 
-    def _line(self, prompt: str) -> str:
-        self.stop_if_cancelled()
-        self.screen.write(plain(prompt))
-        response = read_answer(self._stdin)
+    def _read_line(self, prompt: str) -> str:
+        self.raise_if_cancelled()
+        self.screen.write(escape_unprintable(prompt))
+        response = read_user_input(self._stdin)
         if not response:
             self.screen.line()
-            raise self._stopped()
+            raise self._cancellation_error()
         return response.strip()
 
-    def _stopped(self) -> Cancelled:
+    def _cancellation_error(self) -> Cancelled:
         return Cancelled(
             "the recovery was canceled before any changes were made", subject=self._subject, next_step=self.retry_hint
         )

@@ -12,34 +12,39 @@ from collections.abc import Sequence
 from dataclasses import replace
 from functools import partial
 
+from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Screen, draw
 from etcd_dr.cli.recovery import dry_run
 from etcd_dr.cli.recovery.pages import (
-    answer_lines,
     assessment_page,
+    assessment_sentences,
     candidate_block,
+    complete_hints,
     plan_page,
-    said_of_members,
+    plan_summary_lines,
     unfinished_recovery_hint,
-    with_options,
 )
-from etcd_dr.cli.recovery.prompts import Questions
+from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.recovery.run import execute_plan
-from etcd_dr.cli.recovery.session import NodeSearch, open_session
-from etcd_dr.cli.recovery.wizard import ask_about_unseen, ask_for_confirmation, confirm_needs, run_wizard
-from etcd_dr.cli.run import Run
-from etcd_dr.commands import PlanChoice, Restore
-from etcd_dr.domain.recovery.alternatives import less_destructive_methods, serves_its_data
-from etcd_dr.domain.recovery.candidate import Candidate, Way
+from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
+from etcd_dr.cli.recovery.wizard import (
+    confirm_required_flags,
+    prompt_for_confirmation,
+    prompt_for_member_states,
+    run_wizard,
+)
+from etcd_dr.commands import RecoveryPlanOptions, RestoreCommand
+from etcd_dr.domain.recovery.alternatives import is_serving_without_data_loss, less_destructive_methods
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.planner import refusal_of
+from etcd_dr.domain.recovery.planner import build_no_method_error
 from etcd_dr.errors import NodeUnreachable, NothingPossible, RecoveryLocked, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.session import parse_plan_choice
-from etcd_dr.workflows.recovery.session import Choice, Look, Session
+from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession
 
 
-def restore(invocation: Run, options: Restore) -> int:
+def restore(invocation: Invocation, options: RestoreCommand) -> int:
     if options.snapshot is not None and (os.sep in options.snapshot or "." in options.snapshot):
         raise UsageError(
             "the restore command requires a snapshot ID, not a file path",
@@ -49,8 +54,8 @@ def restore(invocation: Run, options: Restore) -> int:
                 ShellCommand(f"etcd-dr snapshot import {shlex.quote(options.snapshot)}"),
             ),
         )
-    choice = parse_plan_choice(PlanChoice(**{**vars(options), "way": Way.RESTORE.value}))
-    invocation.target(asks_members=False).need_store()
+    choice = parse_plan_choice(RecoveryPlanOptions(**{**vars(options), "way": RecoveryMethod.RESTORE.value}))
+    invocation.target(queries_members=False).require_store()
     if options.dry_run:
         return dry_run.check_restore(invocation, options, choice)
     if not options.yes and not invocation.stdin.isatty():
@@ -66,8 +71,8 @@ def restore(invocation: Run, options: Restore) -> int:
         changes_cluster=True,
         nodes=NodeSearch.REQUIRED,
     ) as session:
-        command = f"etcd-dr restore{options.typed()}"
-        prompter = Questions(
+        command = f"etcd-dr restore{options.format_args()}"
+        prompter = Prompter(
             invocation.stdin,
             Screen(invocation.stderr),
             subject=session.layout.cluster,
@@ -77,43 +82,47 @@ def restore(invocation: Run, options: Restore) -> int:
         if options.yes:
             plan = _plan_without_prompts(session, prompter.screen, choice, command=command, verbose=options.verbose)
         else:
-            dialog = partial(_agree_on_restore, command=command, verbose=options.verbose)
+            dialog = partial(_plan_restore_interactively, command=command, verbose=options.verbose)
             _, plan = run_wizard(session, prompter, choice, dialog=dialog)
-        execute_plan(invocation, session, plan, ask_for_hands=None if options.yes else prompter.has_done)
+        execute_plan(
+            invocation, session, plan, confirm_manual_step=None if options.yes else prompter.confirm_manual_step
+        )
     return 0
 
 
-def _agree_on_restore(
-    session: Session, prompter: Questions, choice: Choice, *, command: str, verbose: bool
-) -> tuple[Session, Plan]:
+def _plan_restore_interactively(
+    session: RecoverySession, prompter: Prompter, choice: RecoveryChoice, *, command: str, verbose: bool
+) -> tuple[RecoverySession, Plan]:
     """Guide the user through planning a restore, and return the session and the confirmed plan.
 
     Raises Cancelled if the user quits, or NothingPossible if the cluster cannot be restored.
     """
     screen = prompter.screen
     overview = _assess(session, screen, choice)
-    prompter.stop_if_cancelled()
-    if (with_statements := ask_about_unseen(overview, prompter, choice)) != choice:
+    prompter.raise_if_cancelled()
+    if (with_statements := prompt_for_member_states(overview, prompter, choice)) != choice:
         choice = with_statements
         overview = _assess(session, screen, choice)
     method = _choose_method(overview, prompter)
-    if method.way is Way.RESTORE:
+    if method.way is RecoveryMethod.RESTORE:
         _raise_if_restore_is_blocked(overview, choice, command=command)
     else:
-        choice = replace(choice, options=replace(choice.options, way=method.way, selector=None))
-    if method.way in (Way.RESTORE, Way.REBUILD):
+        choice = replace(choice, options=replace(choice.options, method=method.way, selector=None))
+    if method.way in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD):
         _raise_if_members_cannot_be_stopped(overview)
     if method.needs:
-        choice = confirm_needs(method, prompter, choice)
-        overview = session.look(choice)
-        prompter.stop_if_cancelled()
+        choice = confirm_required_flags(method, prompter, choice)
+        overview = session.assess(choice)
+        prompter.raise_if_cancelled()
     plan = session.plan(overview, choice.options, None if method.needs else method)
     _show_plan(screen, overview, plan, verbose=verbose)
-    ask_for_confirmation(plan, prompter)
+    prompt_for_confirmation(plan, prompter)
     return session, plan
 
 
-def _plan_without_prompts(session: Session, screen: Screen, choice: Choice, *, command: str, verbose: bool) -> Plan:
+def _plan_without_prompts(
+    session: RecoverySession, screen: Screen, choice: RecoveryChoice, *, command: str, verbose: bool
+) -> Plan:
     """Plan a restore for `--yes`. Decisions that would require a prompt must be specified with flags."""
     overview = _assess(session, screen, choice)
     alternatives = _alternatives(overview)
@@ -136,8 +145,8 @@ def _plan_without_prompts(session: Session, screen: Screen, choice: Choice, *, c
     return plan
 
 
-def _assess(session: Session, screen: Screen, choice: Choice) -> Look:
-    overview = session.look(choice)
+def _assess(session: RecoverySession, screen: Screen, choice: RecoveryChoice) -> RecoveryOverview:
+    overview = session.assess(choice)
     if overview.lock is not None:
         recovery_id = overview.lock.recovery_id
         raise RecoveryLocked(
@@ -145,15 +154,15 @@ def _assess(session: Session, screen: Screen, choice: Choice) -> Look:
             subject=overview.assessment.cluster,
             next_step=unfinished_recovery_hint(recovery_id),
         )
-    draw(screen, with_options(assessment_page(overview.assessment), session.completed))
+    draw(screen, complete_hints(assessment_page(overview.assessment), session.complete_commands))
     return overview
 
 
-def _restore_candidate(overview: Look) -> Candidate:
-    return next(candidate for candidate in overview.candidates if candidate.way is Way.RESTORE)
+def _restore_candidate(overview: RecoveryOverview) -> Candidate:
+    return next(candidate for candidate in overview.candidates if candidate.way is RecoveryMethod.RESTORE)
 
 
-def _alternatives(overview: Look) -> list[Candidate]:
+def _alternatives(overview: RecoveryOverview) -> list[Candidate]:
     candidate = _restore_candidate(overview)
     snapshot = overview.restored_snapshot
     revision = snapshot.summary.revision if snapshot is not None else None
@@ -162,7 +171,7 @@ def _alternatives(overview: Look) -> list[Candidate]:
     return less_destructive_methods(overview.assessment, overview.candidates, restore_revision=revision)
 
 
-def _choose_method(overview: Look, prompter: Questions) -> Candidate:
+def _choose_method(overview: RecoveryOverview, prompter: Prompter) -> Candidate:
     """Return the recovery method to use, prompting only if another method may lose less data than a restore."""
     snapshot_restore = _restore_candidate(overview)
     alternatives = _alternatives(overview)
@@ -182,14 +191,14 @@ def _show_methods(screen: Screen, methods: Sequence[Candidate]) -> None:
         heading = "Another recovery method may lose less data than restoring a snapshot."
     draw(screen, "", (heading, "strong"))
     for number, method in enumerate(methods, start=1):
-        draw(screen, candidate_block(method, number=number, paste=None, in_full=False), "")
+        draw(screen, candidate_block(method, number=number, paste=None, verbose=False), "")
 
 
-def _raise_if_restore_is_blocked(overview: Look, choice: Choice, *, command: str) -> None:
+def _raise_if_restore_is_blocked(overview: RecoveryOverview, choice: RecoveryChoice, *, command: str) -> None:
     candidate = _restore_candidate(overview)
     if not candidate.is_possible:
-        raise refusal_of([candidate], overview.assessment, is_asked_for=True)
-    if serves_its_data(overview.assessment) and not choice.options.roll_back:
+        raise build_no_method_error([candidate], overview.assessment, is_requested=True)
+    if is_serving_without_data_loss(overview.assessment) and not choice.options.roll_back:
         raise NothingPossible(
             "the cluster has quorum, and a restore would discard every write after the restore point",
             subject=overview.assessment.cluster,
@@ -204,7 +213,7 @@ def _raise_if_restore_is_blocked(overview: Look, choice: Choice, *, command: str
         raise overview.key_error
 
 
-def _raise_if_members_cannot_be_stopped(overview: Look) -> None:
+def _raise_if_members_cannot_be_stopped(overview: RecoveryOverview) -> None:
     """Raise NodeUnreachable if a running member cannot be stopped, because it would keep serving stale data."""
     causes = []
     for member in overview.assessment.members:
@@ -220,6 +229,6 @@ def _raise_if_members_cannot_be_stopped(overview: Look) -> None:
         )
 
 
-def _show_plan(screen: Screen, overview: Look, plan: Plan, *, verbose: bool) -> None:
-    page = plan_page(plan, known=said_of_members(overview.assessment), in_full=verbose)
-    draw(screen, "", answer_lines(plan), page, "")
+def _show_plan(screen: Screen, overview: RecoveryOverview, plan: Plan, *, verbose: bool) -> None:
+    page = plan_page(plan, already_shown=assessment_sentences(overview.assessment), verbose=verbose)
+    draw(screen, "", plan_summary_lines(plan), page, "")

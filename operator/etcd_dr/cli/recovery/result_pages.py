@@ -6,34 +6,45 @@ from collections.abc import Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from threading import Lock
 
-from etcd_dr.cli.output import STYLE_OF, Cell, HintBlock, Page, Part, Screen, facts, hint_block, hint_cell, table
-from etcd_dr.cli.recovery.pages import (
-    _AS_IT_IS,
-    STANDING_WORDS,
-    _listed,
-    _step_words,
-    _warnings,
-    as_sentence,
-    loss_words,
+from etcd_dr.cli.output import (
+    STATUS_STYLES,
+    Cell,
+    HintBlock,
+    Page,
+    PageElement,
+    Screen,
+    hint_block,
+    hint_cell,
+    key_value_table,
+    table,
 )
-from etcd_dr.domain.clock_skew import ago
-from etcd_dr.domain.recovery.assessment import Present
-from etcd_dr.domain.recovery.candidate import Way
-from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry, RecoveryState
+from etcd_dr.cli.recovery.pages import (
+    NO_EXTRA_FLAGS,
+    QUORUM_LABELS,
+    as_sentence,
+    bullet_list,
+    describe_loss,
+    step_label,
+    warning_blocks,
+)
+from etcd_dr.domain.clock_skew import format_time_ago
+from etcd_dr.domain.recovery.assessment import CurrentClusterState
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.problems import problem_summary
-from etcd_dr.domain.recovery.report import RecoveryReport, found_loss
+from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
 from etcd_dr.domain.recovery.status import RecoveryStatus
-from etcd_dr.domain.recovery.steps import AwaitJoined, MembersWait, TalosAwaitReady
-from etcd_dr.domain.text import count, duration, for_count, moment, plain
+from etcd_dr.domain.recovery.steps import AwaitJoined, AwaitMembersStep, TalosAwaitReady
+from etcd_dr.domain.text import escape_unprintable, format_count, format_duration, format_timestamp, singular_or_plural
+from etcd_dr.hint_completion import HintCompleter
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.paste import Paste
 from etcd_dr.workflows.recovery.run import RecoveryOutcome
 
 _STATE_LABELS = {"under-way": "in progress", "open": "started", "to-do": "pending"}
-_WAITS = (MembersWait, AwaitJoined, TalosAwaitReady)
-_STEP_WORDS = {EntryKind.DONE: "done", EntryKind.FAILED: "FAILED", EntryKind.UNDONE: "undone"}
-_RUN_WORDS = {
+_WAIT_STEPS = (AwaitMembersStep, AwaitJoined, TalosAwaitReady)
+_STEP_RESULT_LABELS = {EntryKind.DONE: "done", EntryKind.FAILED: "FAILED", EntryKind.UNDONE: "undone"}
+_LIFECYCLE_MESSAGES = {
     EntryKind.BEGUN: "recovery {id} started",
     EntryKind.RESUMED: "recovery {id} resumed",
     EntryKind.ABORTING: "aborting recovery {id}",
@@ -42,40 +53,40 @@ _RUN_WORDS = {
 }
 
 
-def outcome_page(outcome: RecoveryOutcome, *, report_path: str, paste: Paste = _AS_IT_IS) -> Page:
+def outcome_page(outcome: RecoveryOutcome, *, report_path: str, paste: HintCompleter = NO_EXTRA_FLAGS) -> Page:
     """Yield the result of a recovery, including its duration, its data loss and any remaining manual steps."""
     plan = outcome.plan
     report = outcome.report
     is_finished = outcome.state is RecoveryState.FINISHED
     if not is_finished:
         yield f"recovery {plan.recovery_id} was aborted, and the previous state was restored", "doubtful"
-    elif plan.way is Way.RESERVE and not report.verification:
+    elif plan.method is RecoveryMethod.RESERVE and not report.verification:
         yield f"the volumes of {plan.cluster} are reattached, but the cluster is not available yet", "doubtful"
     elif report.still_out:
         yield (
             (
                 f"{plan.cluster} is available and verified, but {', '.join(report.still_out)} "
-                f"{for_count(len(report.still_out), 'is', 'are')} not recovered yet"
+                f"{singular_or_plural(len(report.still_out), 'is', 'are')} not recovered yet"
             ),
             "doubtful",
         )
     else:
         yield f"{plan.cluster} is recovered and verified", "good"
-    yield facts(_outcome_rows(outcome, report_path=report_path, paste=paste))
-    yield _listed("Remaining manual steps:", [*map(paste.completed, report.afterwards)] if is_finished else ())
-    yield _warnings(map(paste.completed, outcome.warnings), style="doubtful")
+    yield key_value_table(_outcome_rows(outcome, report_path=report_path, paste=paste))
+    yield bullet_list("Remaining manual steps:", [*map(paste.complete, report.afterwards)] if is_finished else ())
+    yield warning_blocks(map(paste.complete, outcome.warnings), style="doubtful")
 
 
-def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: Paste) -> Iterator[tuple[str, Cell]]:
+def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: HintCompleter) -> Iterator[tuple[str, Cell]]:
     report = outcome.report
     verification = outcome.report.verification
     yield "recovery", outcome.plan.recovery_id
     if report.recovery_seconds is not None:
         yield "recovery time", _recovery_time(report)
     if outcome.state is RecoveryState.FINISHED:
-        yield "expected data loss", loss_words(report.planned_loss)
-        if outcome.plan.way in (Way.RESTORE, Way.REBUILD):
-            yield "actual data loss", found_loss(report) or "unknown (cannot be measured)"
+        yield "expected data loss", describe_loss(report.planned_loss)
+        if outcome.plan.method in (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD):
+            yield "actual data loss", format_actual_loss(report) or "unknown (cannot be measured)"
         if safety := report.safety_snapshot:
             yield (
                 "safety snapshot",
@@ -87,18 +98,18 @@ def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: Paste) -
             yield "HashKV", f"{text}{', as expected' if verification.get('is_as_predicted') else ''}"
         if verification.get("written_at_revision") is not None:
             yield "write and read test", f"passed at revision {verification['written_at_revision']}"
-        yield from (("Kubernetes", hint_cell(text)) for text in _kubernetes_words(report.kubernetes))
+        yield from (("Kubernetes", hint_cell(text)) for text in _describe_kubernetes_check(report.kubernetes))
     for number, (node, path) in enumerate(sorted(report.set_aside.items())):
         yield "" if number else "old data", f"{node}: {path}"
     yield "report", report_path
-    yield "step details", (paste.command(f"etcd-dr recover status {outcome.plan.recovery_id}"), "whole")
+    yield "step details", (paste.complete_command(f"etcd-dr recover status {outcome.plan.recovery_id}"), "whole")
 
 
-def past_page(outcome: RecoveryOutcome, current: Present | None, *, now: datetime) -> Page:
+def past_recovery_page(outcome: RecoveryOutcome, current: CurrentClusterState | None, *, now: datetime) -> Page:
     """Yield a summary of a previously finished or aborted recovery, followed by the cluster's current status."""
     plan = outcome.plan
     ended_at = outcome.report.ended_at
-    when = f" {ago(ended_at, now=now)} ({moment(ended_at)})" if ended_at is not None else ""
+    when = f" {format_time_ago(ended_at, now=now)} ({format_timestamp(ended_at)})" if ended_at is not None else ""
     yield (
         (
             f"nothing to do: recovery {plan.recovery_id} of {plan.cluster} "
@@ -106,22 +117,22 @@ def past_page(outcome: RecoveryOutcome, current: Present | None, *, now: datetim
         ),
         "weak",
     )
-    yield from present_lines(plan.cluster, current)
+    yield from current_status_lines(plan.cluster, current)
     yield hint_block(
         hint("To see its steps, run:", ShellCommand(f"etcd-dr recover status {plan.recovery_id}")), label=""
     )
-    yield _warnings(outcome.warnings, style="doubtful")
+    yield warning_blocks(outcome.warnings, style="doubtful")
 
 
-def present_lines(cluster: str, current: Present | None) -> Page:
+def current_status_lines(cluster: str, current: CurrentClusterState | None) -> Page:
     """Yield the cluster's current quorum status and the suggested next command."""
     if current is None:
         yield f"current status of {cluster}: not checked, because no members or nodes are configured"
         return
-    text, style = STANDING_WORDS[current.quorum]
+    text, style = QUORUM_LABELS[current.quorum]
     yield (
         f"current status of {cluster}: {current.data_warning or text}",
-        style if current.is_well and not current.data_warning else "bad",
+        style if current.is_healthy and not current.data_warning else "bad",
     )
     yield as_sentence(current.reason)
     if current.next_step:
@@ -129,7 +140,7 @@ def present_lines(cluster: str, current: Present | None) -> Page:
         yield hint_block(hint(action, ShellCommand(current.next_step)))
 
 
-def _kubernetes_words(results: Facts) -> Iterator[str]:
+def _describe_kubernetes_check(results: StepFacts) -> Iterator[str]:
     """Yield the notable results of the Kubernetes check that follows a recovery."""
     if results.get("pod_ran_on"):
         yield f"a test pod ran on {results['pod_ran_on']}"
@@ -144,10 +155,10 @@ def _kubernetes_words(results: Facts) -> Iterator[str]:
 
 
 def _recovery_time(report: RecoveryReport) -> str:
-    until_etcd = duration(timedelta(seconds=report.recovery_seconds or 0))
+    until_etcd = format_duration(timedelta(seconds=report.recovery_seconds or 0))
     if report.kubernetes_seconds is None:
         return until_etcd
-    until_kubernetes = duration(timedelta(seconds=report.kubernetes_seconds))
+    until_kubernetes = format_duration(timedelta(seconds=report.kubernetes_seconds))
     return (
         f"{until_etcd} until etcd was recovered and verified, {until_kubernetes} until Kubernetes could run a test pod"
     )
@@ -158,12 +169,12 @@ def status_table(statuses: Sequence[RecoveryStatus], *, now: datetime) -> Page:
     rows = (
         (
             status.recovery_id,
-            status.way,
-            (_state_label(status.state.value), STYLE_OF[status.state]),
+            status.method,
+            (_state_label(status.state.value), STATUS_STYLES[status.state]),
             f"{status.done_count}/{len(status.steps)}",
-            ago(status.begun_at, now=now) if status.begun_at else None,
-            ago(status.ended_at, now=now) if status.ended_at else None,
-            status.made_by,
+            format_time_ago(status.started_at, now=now) if status.started_at else None,
+            format_time_ago(status.ended_at, now=now) if status.ended_at else None,
+            status.created_by,
         )
         for status in statuses
     )
@@ -184,7 +195,7 @@ def _next_commands(status: RecoveryStatus) -> HintBlock:
     return hint_block(hint(action, *map(ShellCommand, status.commands)))
 
 
-def instruction_part(instruction: str) -> Part:
+def instruction_part(instruction: str) -> PageElement:
     """Render the instruction of a manual step.
 
     A single-line instruction is not wrapped, because plans from earlier releases embed the command in that line.
@@ -194,12 +205,12 @@ def instruction_part(instruction: str) -> Part:
 
 def status_page(status: RecoveryStatus, *, now: datetime) -> Page:
     """Yield the status of one recovery, its steps and the suggested next commands."""
-    yield facts(_status_rows(status, now))
+    yield key_value_table(_status_rows(status, now))
     rows = (
         (
             step.title,
-            (_state_label(step.state), STYLE_OF.get(step.state, "")),
-            duration(timedelta(seconds=step.seconds)) if step.seconds is not None else None,
+            (_state_label(step.state), STATUS_STYLES.get(step.state, "")),
+            format_duration(timedelta(seconds=step.seconds)) if step.seconds is not None else None,
         )
         for step in status.steps
     )
@@ -208,7 +219,7 @@ def status_page(status: RecoveryStatus, *, now: datetime) -> Page:
         if step.state == "open" and step.instruction:
             location = f" on {step.node}" if step.node else ""
             yield ["", (f"Waiting for a manual step{location}:", "doubtful"), instruction_part(step.instruction)]
-    if status.last_failure is not None and not status.state.is_over:
+    if status.last_failure is not None and not status.state.is_terminal:
         yield ["", hint_block(status.last_failure.detail, label="failed: ", style="bad")]
     if status.commands:
         yield ["", _next_commands(status)]
@@ -219,21 +230,21 @@ def status_page(status: RecoveryStatus, *, now: datetime) -> Page:
 
 def _status_rows(status: RecoveryStatus, now: datetime) -> Iterator[tuple[str, str]]:
     yield "recovery", status.recovery_id
-    yield "method", status.way
+    yield "method", status.method
     yield "state", _state_label(status.state.value)
     yield "plan", status.plan_digest
-    yield "created by", status.made_by
-    if status.begun_at is not None:
-        yield "started", ago(status.begun_at, now=now)
+    yield "created by", status.created_by
+    if status.started_at is not None:
+        yield "started", format_time_ago(status.started_at, now=now)
     if status.ended_at is not None:
         yield (
             "ended",
-            f"{ago(status.ended_at, now=now)} ({moment(status.ended_at)})",
+            f"{format_time_ago(status.ended_at, now=now)} ({format_timestamp(status.ended_at)})",
         )
     if status.lock is not None:
         holder = (
             f"held by {status.lock.by} (state directory {status.lock.place}), acquired "
-            f"{ago(status.lock.since, now=now)}"
+            f"{format_time_ago(status.lock.since, now=now)}"
         )
         yield (
             "lock",
@@ -242,10 +253,10 @@ def _status_rows(status: RecoveryStatus, now: datetime) -> Iterator[tuple[str, s
             else f"{holder}. The lock belongs to another recovery",
         )
     if status.lag:
-        yield "journal", f"{count(status.lag, 'entry', 'entries')} not yet copied to the store"
+        yield "journal", f"{format_count(status.lag, 'entry', 'entries')} not yet copied to the store"
 
 
-class RunPage:
+class RecoveryProgressPrinter:
     """Prints the progress of a recovery as journal entries are written. This class is thread-safe.
 
     A step is printed when it finishes. Steps that wait are also announced when they start, because they can take
@@ -263,14 +274,14 @@ class RunPage:
     def show(self, entry: JournalEntry) -> None:
         """Print a journal entry if it is relevant to the user."""
         with self._lock:
-            if entry.kind in _STEP_WORDS:
+            if entry.kind in _STEP_RESULT_LABELS:
                 self._show_step(entry)
-            elif entry.kind is EntryKind.INTENT and isinstance(self._plan.step(entry.step), _WAITS):
-                self._screen.line(f"        {plain(_step_words(self._plan.step(entry.step)))} ...")
+            elif entry.kind is EntryKind.INTENT and isinstance(self._plan.step(entry.step), _WAIT_STEPS):
+                self._screen.line(f"        {escape_unprintable(step_label(self._plan.step(entry.step)))} ...")
             elif entry.kind is EntryKind.ABORTED and not self._has_shown:
                 return  # The recovery was rejected before it started, and the caller prints the error.
-            elif entry.kind in _RUN_WORDS:
-                self._screen.line(_RUN_WORDS[entry.kind].format(id=entry.recovery_id))
+            elif entry.kind in _LIFECYCLE_MESSAGES:
+                self._screen.line(_LIFECYCLE_MESSAGES[entry.kind].format(id=entry.recovery_id))
             self._has_shown = True
 
     def _show_step(self, entry: JournalEntry) -> None:
@@ -278,7 +289,7 @@ class RunPage:
         if entry.kind is EntryKind.DONE:
             self._done.add(entry.step)
             counter = f"[{len(self._done):>2}/{len(self._plan.steps)}]"
-        elapsed = f" in {duration(timedelta(seconds=entry.seconds))}" if entry.seconds is not None else ""
+        elapsed = f" in {format_duration(timedelta(seconds=entry.seconds))}" if entry.seconds is not None else ""
         detail = f": {problem_summary(entry.detail)}" if entry.kind is EntryKind.FAILED else ""
-        text = plain(_step_words(self._plan.step(entry.step)))
-        self._screen.line(f"{counter} {text}: {_STEP_WORDS[entry.kind]}{elapsed}{plain(detail)}")
+        text = escape_unprintable(step_label(self._plan.step(entry.step)))
+        self._screen.line(f"{counter} {text}: {_STEP_RESULT_LABELS[entry.kind]}{elapsed}{escape_unprintable(detail)}")

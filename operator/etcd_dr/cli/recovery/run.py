@@ -12,29 +12,36 @@ from contextlib import AbstractContextManager
 from pathlib import Path
 
 from etcd_dr.adapters.local_copies import LocalCopy, find_local_copies
-from etcd_dr.cli.output import Page, Part, Screen, hint_block
+from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.output import Page, PageElement, Screen, hint_block
 from etcd_dr.cli.process import whoami
 from etcd_dr.cli.recovery.local_copies import copies_page, copy_document
 from etcd_dr.cli.recovery.pages import (
-    answer_lines,
     assessment_page,
+    assessment_sentences,
     candidate_page,
+    complete_hints,
     plan_page,
-    said_of_members,
-    with_options,
+    plan_summary_lines,
 )
-from etcd_dr.cli.recovery.prompts import Questions
-from etcd_dr.cli.recovery.result_pages import RunPage, outcome_page, past_page, present_lines, status_page, status_table
-from etcd_dr.cli.recovery.session import NodeSearch, open_session
-from etcd_dr.cli.recovery.wizard import agree_on_plan, confirm_plan, run_wizard
-from etcd_dr.cli.run import Run, confirm
+from etcd_dr.cli.recovery.prompts import Prompter
+from etcd_dr.cli.recovery.result_pages import (
+    RecoveryProgressPrinter,
+    current_status_lines,
+    outcome_page,
+    past_recovery_page,
+    status_page,
+    status_table,
+)
+from etcd_dr.cli.recovery.session_setup import NodeSearch, open_session
+from etcd_dr.cli.recovery.wizard import confirm_plan, plan_interactively, run_wizard
 from etcd_dr.commands import (
-    RecoverAbort,
-    RecoverAssess,
-    RecoverPlan,
-    RecoverResume,
-    RecoverRun,
-    RecoverStatus,
+    RecoverAbortCommand,
+    RecoverAssessCommand,
+    RecoverPlanCommand,
+    RecoverResumeCommand,
+    RecoverRunCommand,
+    RecoverStatusCommand,
 )
 from etcd_dr.documents.recovery import (
     AssessmentDocument,
@@ -44,9 +51,9 @@ from etcd_dr.documents.recovery import (
     RecoveryStatusDocument,
     ReleasedLockDocument,
 )
-from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.recovery.assessment import Present
-from etcd_dr.domain.recovery.candidate import Candidate, Way
+from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.recovery.assessment import CurrentClusterState
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.journal import (
     MAX_PLAN_BYTES,
     JournalProgress,
@@ -55,40 +62,44 @@ from etcd_dr.domain.recovery.journal import (
     plan_document,
 )
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.source_choice import flags_naming
-from etcd_dr.domain.recovery.steps import ByHand
+from etcd_dr.domain.recovery.source_choice import format_restore_point_flags
+from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.errors import FileUnreadable, NoUsableMember, RecoveryError, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.recovery import recoveries_dir
 from etcd_dr.wiring.session import parse_plan_choice, parse_statements
 from etcd_dr.workflows.journal.status import read_recoveries, read_recovery
-from etcd_dr.workflows.journal.store import OnEntry, known_plan
+from etcd_dr.workflows.journal.store import OnEntry, require_plan
 from etcd_dr.workflows.recovery.run import (
     RecoveryOutcome,
     abort_recovery,
-    past_recovery,
-    release_unused_lock,
+    find_orphaned_lock,
+    read_recovery_outcome,
+    release_orphaned_lock,
     resume_recovery,
     run_plan,
-    unused_lock,
 )
-from etcd_dr.workflows.recovery.session import NAME_A_KEY, NO_CHOICE, Choice, Session
+from etcd_dr.workflows.recovery.session import IDENTITY_FLAG, NO_CHOICE, RecoveryChoice, RecoverySession
 
 
-def said_again(choice: Choice, chosen: Candidate) -> str:
+def format_plan_flags(choice: RecoveryChoice, chosen: Candidate) -> str:
     """Return the flags that reproduce a plan in a follow-up command, each preceded by a space.
 
     The flags identify the restore point explicitly, because a newer snapshot may exist by the time that command runs.
     """
     options = choice.options
-    is_restore = chosen.way is Way.RESTORE
-    source_flags = flags_naming(options.selector, chosen.target, chosen.moment) if is_restore else ""
+    is_restore = chosen.way is RecoveryMethod.RESTORE
+    source_flags = format_restore_point_flags(options.selector, chosen.target, chosen.moment) if is_restore else ""
     words = source_flags.split()
-    if not source_flags and options.way is not None and (options.way is Way.RESERVE or not options.roll_back):
-        words += ["--method", options.way.value]
+    if (
+        not source_flags
+        and options.method is not None
+        and (options.method is RecoveryMethod.RESERVE or not options.roll_back)
+    ):
+        words += ["--method", options.method.value]
     if options.member:
         words += ["--member", options.member]
-    words += options.switches
+    words += options.enabled_flags
 
     repeatable = {
         "--volume": options.volumes,
@@ -103,59 +114,59 @@ def said_again(choice: Choice, chosen: Candidate) -> str:
     return "".join(f" {shlex.quote(word)}" for word in words)
 
 
-def assess(invocation: Run, options: RecoverAssess) -> None:
-    choice = Choice(parse_statements(options.lost, options.intact))
+def assess(invocation: Invocation, options: RecoverAssessCommand) -> None:
+    choice = RecoveryChoice(parse_statements(options.lost, options.intact))
     with open_session(invocation, nodes=NodeSearch.OPTIONAL) as session:
-        overview = session.look(choice)
-        already_shown = said_of_members(overview.assessment)
+        overview = session.assess(choice)
+        already_shown = assessment_sentences(overview.assessment)
         methods = candidate_page(
-            overview.candidates, paste=invocation.paste, known=already_shown, in_full=options.verbose
+            overview.candidates, paste=invocation.hints, already_shown=already_shown, verbose=options.verbose
         )
         page = assessment_page(
-            overview.assessment, overview.lock, ways=[methods], in_full=options.verbose, paste=invocation.paste
+            overview.assessment, overview.lock, methods=[methods], verbose=options.verbose, paste=invocation.hints
         )
-        invocation.answer(
-            AssessmentDocument.of(overview.assessment, overview.candidates), _with_options(invocation, page)
+        invocation.print_result(
+            AssessmentDocument.of(overview.assessment, overview.candidates), _complete_hints(invocation, page)
         )
 
 
-def plan(invocation: Run, options: RecoverPlan) -> None:
+def plan(invocation: Invocation, options: RecoverPlanCommand) -> None:
     choice = parse_plan_choice(options.choice)
     with open_session(invocation, nodes=NodeSearch.OPTIONAL) as session:
-        overview = session.look(choice)
+        overview = session.assess(choice)
         recovery_plan = session.plan(overview, choice.options)
-        flags = said_again(choice, recovery_plan.chosen)
-        already_shown = said_of_members(overview.assessment)
-        if overview.key_error is not None and recovery_plan.way is Way.RESTORE:
-            flags += f" {NAME_A_KEY}"
-        methods: list[Part] = [
-            answer_lines(recovery_plan),
+        flags = format_plan_flags(choice, recovery_plan.chosen)
+        already_shown = assessment_sentences(overview.assessment)
+        if overview.key_error is not None and recovery_plan.method is RecoveryMethod.RESTORE:
+            flags += f" {IDENTITY_FLAG}"
+        methods: list[PageElement] = [
+            plan_summary_lines(recovery_plan),
             hint_block(hint("To start this recovery, run:", ShellCommand(f"etcd-dr recover run{flags}"))),
             "",
-            plan_page(recovery_plan, known=already_shown, in_full=options.verbose),
+            plan_page(recovery_plan, already_shown=already_shown, verbose=options.verbose),
         ]
         next_step = hint(
             "Nothing was changed. To see every step and the other recovery methods, run:",
             ShellCommand(f"etcd-dr recover plan{flags} --verbose"),
         )
         if options.verbose:
-            methods += ["", candidate_page(overview.candidates, paste=invocation.paste, known=already_shown)]
+            methods += ["", candidate_page(overview.candidates, paste=invocation.hints, already_shown=already_shown)]
             next_step = hint(
                 "Nothing was changed. To run this recovery without prompts, save the plan and run it:",
                 ShellCommand(f"etcd-dr recover plan{flags} -o json > plan.json"),
                 ShellCommand("etcd-dr recover run --plan plan.json --yes"),
             )
-        page = assessment_page(overview.assessment, overview.lock, ways=methods, in_full=options.verbose)
-        invocation.answer(
-            plan_document(recovery_plan), _with_options(invocation, [page, "", hint_block(next_step, label="")])
+        page = assessment_page(overview.assessment, overview.lock, methods=methods, verbose=options.verbose)
+        invocation.print_result(
+            plan_document(recovery_plan), _complete_hints(invocation, [page, "", hint_block(next_step, label="")])
         )
 
 
-def _with_options(invocation: Run, page: Part) -> Part:
-    return with_options(page, invocation.paste.completed)
+def _complete_hints(invocation: Invocation, page: PageElement) -> PageElement:
+    return complete_hints(page, invocation.hints.complete)
 
 
-def run_recovery(invocation: Run, options: RecoverRun) -> None:
+def run_recovery(invocation: Invocation, options: RecoverRunCommand) -> None:
     choice = parse_plan_choice(options.choice)
     recovery_plan = _read_plan(options.plan) if options.plan is not None else None
     if recovery_plan is not None and choice != NO_CHOICE:
@@ -164,10 +175,10 @@ def run_recovery(invocation: Run, options: RecoverRun) -> None:
             next_step="Remove those options, or pass them to `etcd-dr recover plan` when you create the plan.",
         )
     if recovery_plan is None and options.yes:
-        raise UsageError("--yes requires --plan", next_step=_plan_first(choice))
+        raise UsageError("--yes requires --plan", next_step=_create_plan_hint(choice))
     if not options.yes and not invocation.stdin.isatty():
         raise UsageError(
-            "a recovery must be confirmed, but standard input is not a terminal", next_step=_plan_first(choice)
+            "a recovery must be confirmed, but standard input is not a terminal", next_step=_create_plan_hint(choice)
         )
     screen = Screen(invocation.stderr)
     with open_session(
@@ -187,44 +198,53 @@ def run_recovery(invocation: Run, options: RecoverRun) -> None:
                     subject=f"plan {recovery_plan.short_digest}",
                     next_step=f"Select the plan's cluster with --cluster {recovery_plan.cluster}.",
                 )
-            session.need_nodes(recovery_plan)
+            session.require_nodes(recovery_plan)
             session.check_encryption(recovery_plan)
-        prompter = Questions(invocation.stdin, screen, subject=cluster, cancellation=cancellation)
+        prompter = Prompter(invocation.stdin, screen, subject=cluster, cancellation=cancellation)
         if recovery_plan is None:
-            confirmed = run_wizard(session, prompter, choice, dialog=agree_on_plan)
+            confirmed = run_wizard(session, prompter, choice, dialog=plan_interactively)
             if confirmed is None:
                 return
             session, recovery_plan = confirmed
         elif not options.yes:
             confirm_plan(recovery_plan, prompter)
 
-        execute_plan(invocation, session, recovery_plan, ask_for_hands=None if options.yes else prompter.has_done)
+        execute_plan(
+            invocation,
+            session,
+            recovery_plan,
+            confirm_manual_step=None if options.yes else prompter.confirm_manual_step,
+        )
 
 
 def execute_plan(
-    invocation: Run, session: Session, plan: Plan, *, ask_for_hands: Callable[[ByHand], bool] | None
+    invocation: Invocation,
+    session: RecoverySession,
+    plan: Plan,
+    *,
+    confirm_manual_step: Callable[[ManualStep], bool] | None,
 ) -> None:
     """Run a confirmed plan, show its progress and print the outcome."""
     outcome = run_plan(
         plan,
-        session.with_recipients_for(plan).ports(ask_for_hands=ask_for_hands),
+        session.with_recipients_for(plan).ports(confirm_manual_step=confirm_manual_step),
         by=whoami(),
-        facts_now=lambda: session.facts_now(plan),
-        on_entry=_shown(invocation, RunPage(Screen(invocation.stderr), plan)),
+        read_facts=lambda: session.current_facts(plan),
+        on_entry=_progress_callback(invocation, RecoveryProgressPrinter(Screen(invocation.stderr), plan)),
     )
-    _answer(invocation, session, outcome)
+    _print_outcome(invocation, session, outcome)
 
 
-def _plan_first(choice: Choice) -> str:
+def _create_plan_hint(choice: RecoveryChoice) -> str:
     return hint(
         "Create a plan and review it:",
-        ShellCommand(f"etcd-dr recover plan{choice.typed} -o json > plan.json"),
+        ShellCommand(f"etcd-dr recover plan{choice.flags} -o json > plan.json"),
         "Then run the plan:",
         ShellCommand("etcd-dr recover run --plan plan.json --yes"),
     )
 
 
-def _going_on(take_over: bool, trust_unsigned: Sequence[str] | None) -> list[str]:
+def _resume_flags(take_over: bool, trust_unsigned: Sequence[str] | None) -> list[str]:
     """Return the flags to repeat in hints that resume or abort the same recovery."""
     flags = [f"--trust-unsigned {shlex.quote(value)}" for value in trust_unsigned or ()]
     if take_over:
@@ -232,30 +252,32 @@ def _going_on(take_over: bool, trust_unsigned: Sequence[str] | None) -> list[str
     return flags
 
 
-def _open_unfinished(invocation: Run, options: RecoverResume | RecoverAbort) -> AbstractContextManager[Session]:
+def _open_unfinished(
+    invocation: Invocation, options: RecoverResumeCommand | RecoverAbortCommand
+) -> AbstractContextManager[RecoverySession]:
     return open_session(
         invocation,
         state_dir=options.state_dir,
         without_store=options.without_store,
         changes_cluster=True,
         nodes=NodeSearch.OPTIONAL,
-        said=_going_on(options.take_over, options.trust_unsigned),
+        resume_flags=_resume_flags(options.take_over, options.trust_unsigned),
     )
 
 
-def resume(invocation: Run, options: RecoverResume) -> int:
+def resume(invocation: Invocation, options: RecoverResumeCommand) -> int:
     with _open_unfinished(invocation, options) as session:
         cluster = session.layout.cluster
         cancellation = session.context.cancellation
-        prompter = Questions(invocation.stdin, Screen(invocation.stderr), subject=cluster, cancellation=cancellation)
-        confirm_manual_step = prompter.has_done if invocation.stdin.isatty() else None
-        ports = session.ports(trust_unsigned=options.trust_unsigned or (), ask_for_hands=confirm_manual_step)
-        recovery_id = session.unfinished(options.recovery)
+        prompter = Prompter(invocation.stdin, Screen(invocation.stderr), subject=cluster, cancellation=cancellation)
+        confirm_manual_step = prompter.confirm_manual_step if invocation.stdin.isatty() else None
+        ports = session.ports(trust_unsigned=options.trust_unsigned or (), confirm_manual_step=confirm_manual_step)
+        recovery_id = session.resolve_recovery_id(options.recovery)
         if recovery_id is None:
-            return _tell_past(
-                invocation, session, past_recovery(max(session.journal().recovery_ids()), session.journal())
+            return _print_past_recovery(
+                invocation, session, read_recovery_outcome(max(session.journal().recovery_ids()), session.journal())
             )
-        if (lock := unused_lock(recovery_id, ports)) is not None:
+        if (lock := find_orphaned_lock(recovery_id, ports)) is not None:
             raise RecoveryError(
                 f"there is nothing to resume. The recovery was interrupted before its first step, but {lock.by} "
                 "still holds the recovery lock",
@@ -267,44 +289,48 @@ def resume(invocation: Run, options: RecoverResume) -> int:
                     ShellCommand("etcd-dr recover run"),
                 ),
             )
-        recovery_plan = known_plan(recovery_id, ports.journal)
-        session.need_nodes(recovery_plan)
+        recovery_plan = require_plan(recovery_id, ports.journal)
+        session.require_nodes(recovery_plan)
         with_recipients = session.with_recipients_for(recovery_plan)
-        ports = with_recipients.ports(trust_unsigned=options.trust_unsigned or (), ask_for_hands=confirm_manual_step)
+        ports = with_recipients.ports(
+            trust_unsigned=options.trust_unsigned or (), confirm_manual_step=confirm_manual_step
+        )
         prior_progress = JournalProgress.of(ports.journal.entries(recovery_id))
         outcome = resume_recovery(
             recovery_id,
             ports,
             by=whoami(),
-            facts_now=lambda: session.facts_now(recovery_plan),
+            read_facts=lambda: session.current_facts(recovery_plan),
             take_over=options.take_over,
-            on_entry=_shown(invocation, RunPage(Screen(invocation.stderr), recovery_plan, done=prior_progress.done)),
+            on_entry=_progress_callback(
+                invocation, RecoveryProgressPrinter(Screen(invocation.stderr), recovery_plan, done=prior_progress.done)
+            ),
         )
-        if prior_progress.state.is_over:
-            return _tell_past(invocation, session, outcome)
-        _answer(invocation, session, outcome)
+        if prior_progress.state.is_terminal:
+            return _print_past_recovery(invocation, session, outcome)
+        _print_outcome(invocation, session, outcome)
         return 0
 
 
-def abort(invocation: Run, options: RecoverAbort) -> int:
+def abort(invocation: Invocation, options: RecoverAbortCommand) -> int:
     check_hint = hint("To check the recovery's progress first, run:", ShellCommand("etcd-dr recover status"))
     with _open_unfinished(invocation, options) as session:
         ports = session.ports(trust_unsigned=options.trust_unsigned or ())
         cluster = session.layout.cluster
-        recovery_id = session.unfinished(options.recovery)
+        recovery_id = session.resolve_recovery_id(options.recovery)
         if recovery_id is None:
-            past = past_recovery(max(session.journal().recovery_ids()), session.journal())
-            if exit_status := _tell_past(invocation, session, past):
+            past = read_recovery_outcome(max(session.journal().recovery_ids()), session.journal())
+            if exit_status := _print_past_recovery(invocation, session, past):
                 return exit_status
             return 0 if past.state is RecoveryState.ABORTED else UsageError.exit_status
-        lock = unused_lock(recovery_id, ports)
+        lock = find_orphaned_lock(recovery_id, ports)
         if lock is not None:
             message = (
                 f"recovery {recovery_id} was interrupted before its first step. Aborting only releases its recovery "
                 f"lock, which is held by {lock.by} (state directory {lock.place})"
             )
-            confirm(invocation, message, cluster=cluster, yes=options.yes, look_first=check_hint)
-            release_unused_lock(recovery_id, ports)
+            confirm(invocation, message, cluster=cluster, yes=options.yes, preview_hint=check_hint)
+            release_orphaned_lock(recovery_id, ports)
             message = (
                 f"released the recovery lock held by {lock.by} (state directory {lock.place}). Recovery "
                 f"{recovery_id} had not run any steps"
@@ -312,88 +338,90 @@ def abort(invocation: Run, options: RecoverAbort) -> int:
             document = ReleasedLockDocument(
                 recovery_id=recovery_id, cluster=cluster, state=RecoveryState.ABORTED, warnings=[message]
             )
-            invocation.answer(document, message)
+            invocation.print_result(document, message)
             return 0
-        recovery_plan = known_plan(recovery_id, ports.journal)
-        session.need_nodes(recovery_plan)
+        recovery_plan = require_plan(recovery_id, ports.journal)
+        session.require_nodes(recovery_plan)
         message = (
             f"aborting recovery {recovery_id} moves the old data back into place. The cluster loses all writes made "
             "since the recovery started. Those writes are not deleted from disk, because the current data "
             "directories are only moved aside"
         )
-        if platform_named(recovery_plan.platform).has_machine_api:
+        if get_platform(recovery_plan.platform).has_machine_api:
             message = (
                 f"aborting recovery {recovery_id} stops it at the current step. Changes to Talos nodes, including "
                 "wipes, cannot be undone"
             )
-        confirm(invocation, message, cluster=recovery_plan.cluster, yes=options.yes, look_first=check_hint)
-        on_entry = _shown(invocation, RunPage(Screen(invocation.stderr), recovery_plan))
+        confirm(invocation, message, cluster=recovery_plan.cluster, yes=options.yes, preview_hint=check_hint)
+        on_entry = _progress_callback(invocation, RecoveryProgressPrinter(Screen(invocation.stderr), recovery_plan))
         outcome = abort_recovery(recovery_id, ports, by=whoami(), take_over=options.take_over, on_entry=on_entry)
-        _answer(invocation, session, outcome)
+        _print_outcome(invocation, session, outcome)
         return 0
 
 
-def status(invocation: Run, options: RecoverStatus) -> int:
+def status(invocation: Invocation, options: RecoverStatusCommand) -> int:
     with open_session(invocation, state_dir=options.state_dir) as session:
         journal = session.journal()
         cluster = session.layout.cluster
         now = session.context.clock.now()
         archive = session.archive if session.store is not None else None
         if options.recovery is not None:
-            recovery_id = session.unfinished(options.recovery) or options.recovery
+            recovery_id = session.resolve_recovery_id(options.recovery) or options.recovery
             recovery = read_recovery(recovery_id, journal, archive=archive)
-            invocation.answer(
-                RecoveryStatusDocument.of(recovery), lambda: _with_options(invocation, status_page(recovery, now=now))
+            invocation.print_result(
+                RecoveryStatusDocument.of(recovery), lambda: _complete_hints(invocation, status_page(recovery, now=now))
             )
             return 0
         recoveries = read_recoveries(journal, archive=archive)
-        are_all_finished = bool(recoveries) and all(recovery.state.is_over for recovery in recoveries)
-        current = session.look_now() if are_all_finished else None
+        are_all_finished = bool(recoveries) and all(recovery.state.is_terminal for recovery in recoveries)
+        current = session.current_state() if are_all_finished else None
 
         def page() -> Page:
             yield (
                 status_table(recoveries, now=now)
                 if recoveries
-                else f"No recoveries of {cluster} found in {journal.place}."
+                else f"No recoveries of {cluster} found in {journal.location}."
             )
             if are_all_finished:
-                yield ["", "No recovery is in progress.", present_lines(cluster, current)]
+                yield ["", "No recovery is in progress.", current_status_lines(cluster, current)]
 
         document = RecoveryListDocument(
             cluster=cluster,
             now=CurrentQuorumDocument.of(current) if current is not None else None,
             recoveries=[RecoveryStatusDocument.of(recovery) for recovery in recoveries],
         )
-        invocation.answer(document, lambda: _with_options(invocation, page()))
+        invocation.print_result(document, lambda: _complete_hints(invocation, page()))
         return NoUsableMember.exit_status if current is not None and current.is_down else 0
 
 
-def _tell_past(invocation: Run, session: Session, outcome: RecoveryOutcome) -> int:
+def _print_past_recovery(invocation: Invocation, session: RecoverySession, outcome: RecoveryOutcome) -> int:
     """Print a past recovery and the cluster's current state. Return a nonzero status if the cluster is unhealthy."""
-    current = session.look_now()
+    current = session.current_state()
     now = session.context.clock.now()
     copies = find_local_copies(recoveries_dir(session.state_dir, session.layout.cluster))
     document = _outcome_document(outcome, copies, current)
-    invocation.answer(document, [_with_options(invocation, past_page(outcome, current, now=now)), copies_page(copies)])
-    return 0 if current is None or current.is_well else NoUsableMember.exit_status
+    invocation.print_result(
+        document, [_complete_hints(invocation, past_recovery_page(outcome, current, now=now)), copies_page(copies)]
+    )
+    return 0 if current is None or current.is_healthy else NoUsableMember.exit_status
 
 
-def _answer(invocation: Run, session: Session, outcome: RecoveryOutcome) -> None:
+def _print_outcome(invocation: Invocation, session: RecoverySession, outcome: RecoveryOutcome) -> None:
     recoveries = recoveries_dir(session.state_dir, session.layout.cluster)
     copies = find_local_copies(recoveries)
     page = outcome_page(
-        outcome, report_path=str(recoveries / outcome.plan.recovery_id / "report.md"), paste=invocation.paste
+        outcome, report_path=str(recoveries / outcome.plan.recovery_id / "report.md"), paste=invocation.hints
     )
-    invocation.answer(_outcome_document(outcome, copies), [page, copies_page(copies)])
+    invocation.print_result(_outcome_document(outcome, copies), [page, copies_page(copies)])
 
 
 def _outcome_document(
-    outcome: RecoveryOutcome, copies: Sequence[LocalCopy], current: Present | None = None
+    outcome: RecoveryOutcome, copies: Sequence[LocalCopy], current: CurrentClusterState | None = None
 ) -> RecoveryOutcomeDocument:
     return RecoveryOutcomeDocument(
         recovery_id=outcome.plan.recovery_id,
         cluster=outcome.plan.cluster,
-        way=outcome.plan.way,
+        way=outcome.plan.method,
         state=outcome.state,
         plan_digest=str(outcome.plan.digest),
         warnings=outcome.warnings,
@@ -404,7 +432,7 @@ def _outcome_document(
     )
 
 
-def _shown(invocation: Run, printer: RunPage) -> OnEntry:
+def _progress_callback(invocation: Invocation, printer: RecoveryProgressPrinter) -> OnEntry:
     return (lambda _: None) if invocation.options.quiet else printer.show
 
 

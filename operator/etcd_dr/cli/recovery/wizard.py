@@ -13,43 +13,48 @@ from pathlib import Path
 from typing import Any, TypeVar
 
 from etcd_dr.cli.output import Screen, draw, hint_block
-from etcd_dr.cli.recovery.hold import offer_to_block_scheduling, unblock_scheduling
+from etcd_dr.cli.recovery.hold import offer_to_block_scheduling, unblock_and_report
 from etcd_dr.cli.recovery.pages import (
     assessment_page,
+    assessment_sentences,
     candidate_block,
     candidate_page,
-    loss_words,
+    complete_hints,
+    describe_loss,
+    method_title,
     plan_page,
-    said_of_members,
-    way_title,
-    with_options,
 )
-from etcd_dr.cli.recovery.prompts import Questions
+from etcd_dr.cli.recovery.prompts import Prompter
 from etcd_dr.cli.snapshots.selection import parse_choice
-from etcd_dr.commands import Meant
-from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, Statement
-from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, Way
+from etcd_dr.commands import RestorePointOptions
+from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus, UserDeclaration
+from etcd_dr.domain.recovery.candidate import Candidate, PlanOptions, RecoveryMethod
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.planner import refusal_of
+from etcd_dr.domain.recovery.planner import build_no_method_error
 from etcd_dr.domain.recovery.problems import problem_advice, problem_summary
 from etcd_dr.domain.snapshots.selection import AtTime, Selector, parse_selector
-from etcd_dr.domain.text import moment, plain
+from etcd_dr.domain.text import escape_unprintable, format_timestamp
 from etcd_dr.errors import Cancelled, NothingPossible, UsageError
 from etcd_dr.hints import hint
-from etcd_dr.workflows.recovery.session import Choice, Look, Session
+from etcd_dr.workflows.recovery.session import RecoveryChoice, RecoveryOverview, RecoverySession
 
-_DialogResult = TypeVar("_DialogResult", bound=tuple[Session, Plan] | None)
+_DialogResult = TypeVar("_DialogResult", bound=tuple[RecoverySession, Plan] | None)
 
-_CANNOT_BE_SEEN = (MemberVerdict.UNKNOWN, MemberVerdict.SAID_INTACT, MemberVerdict.SAID_LOST)
-_STATEMENTS = {"l": Statement.LOST, "i": Statement.INTACT, "--lost": Statement.LOST, "--intact": Statement.INTACT}
+_UNINSPECTED_VERDICTS = (MemberVerdict.UNKNOWN, MemberVerdict.SAID_INTACT, MemberVerdict.SAID_LOST)
+_STATEMENTS = {
+    "l": UserDeclaration.LOST,
+    "i": UserDeclaration.INTACT,
+    "--lost": UserDeclaration.LOST,
+    "--intact": UserDeclaration.INTACT,
+}
 
 
 def run_wizard(
-    session: Session,
-    prompter: Questions,
-    choice: Choice,
+    session: RecoverySession,
+    prompter: Prompter,
+    choice: RecoveryChoice,
     *,
-    dialog: Callable[[Session, Questions, Choice], _DialogResult],
+    dialog: Callable[[RecoverySession, Prompter, RecoveryChoice], _DialogResult],
 ) -> _DialogResult:
     """Start an interactive recovery and return the result of `dialog`, which prompts the user for a plan.
 
@@ -63,37 +68,39 @@ def run_wizard(
         has_plan = result is not None
     finally:
         if blocked_scheduling and not has_plan:
-            unblock_scheduling(session, prompter.screen)
+            unblock_and_report(session, prompter.screen)
     return result
 
 
-def agree_on_plan(session: Session, prompter: Questions, choice: Choice) -> tuple[Session, Plan] | None:
+def plan_interactively(
+    session: RecoverySession, prompter: Prompter, choice: RecoveryChoice
+) -> tuple[RecoverySession, Plan] | None:
     """Guide the user through choosing a recovery method and confirming its plan.
 
     Returns the session, including any decryption key that the user supplied, and the plan. Returns None if no recovery
     is needed. Raises Cancelled if the user quits, or NothingPossible if the recovery is not possible.
     """
-    _title(prompter.screen, 1, "Assessment")
+    _print_title(prompter.screen, 1, "Assessment")
     draw(prompter.screen, "Checking the members, the nodes and the store. This check makes no changes.")
-    overview = _look(session, prompter, choice)
-    updated_choice = ask_about_unseen(overview, prompter, choice)
+    overview = _assess(session, prompter, choice)
+    updated_choice = prompt_for_member_states(overview, prompter, choice)
     if updated_choice != choice:
         choice = updated_choice
-        overview = _look(session, prompter, updated_choice)
-    if any(method.way is Way.RESTORE and method.is_recommended for method in overview.candidates):
-        session, overview = _ask_for_key(session, overview, prompter, choice)
-    candidate = _choose(overview, prompter, choice.options)
+        overview = _assess(session, prompter, updated_choice)
+    if any(method.way is RecoveryMethod.RESTORE and method.is_recommended for method in overview.candidates):
+        session, overview = _prompt_for_key(session, overview, prompter, choice)
+    candidate = _choose_method(overview, prompter, choice.options)
     if candidate is None:
         return None
-    if candidate.way is Way.RESTORE and not candidate.is_recommended:
-        session, overview = _ask_for_key(session, overview, prompter, choice)
-        candidate = next(method for method in overview.candidates if method.way is Way.RESTORE)
-    selector = _ask_for_moment(overview, candidate, prompter, choice.options)
+    if candidate.way is RecoveryMethod.RESTORE and not candidate.is_recommended:
+        session, overview = _prompt_for_key(session, overview, prompter, choice)
+        candidate = next(method for method in overview.candidates if method.way is RecoveryMethod.RESTORE)
+    selector = _prompt_for_restore_point(overview, candidate, prompter, choice.options)
     if selector is not None:
-        choice = replace(choice, options=replace(choice.options, way=Way.RESTORE, selector=selector))
-        overview = session.look(choice)
-        prompter.stop_if_cancelled()
-        candidate = next(method for method in overview.candidates if method.way is Way.RESTORE)
+        choice = replace(choice, options=replace(choice.options, method=RecoveryMethod.RESTORE, selector=selector))
+        overview = session.assess(choice)
+        prompter.raise_if_cancelled()
+        candidate = next(method for method in overview.candidates if method.way is RecoveryMethod.RESTORE)
         draw(prompter.screen, candidate_block(candidate))
         if not candidate.is_possible:
             raise NothingPossible(
@@ -102,15 +109,17 @@ def agree_on_plan(session: Session, prompter: Questions, choice: Choice) -> tupl
                 next_step=hint(problem_advice(candidate.obstacle), prompter.retry_hint),
             )
     if candidate.needs:
-        choice = confirm_needs(candidate, prompter, choice)
-        overview = session.look(choice)
-        prompter.stop_if_cancelled()
+        choice = confirm_required_flags(candidate, prompter, choice)
+        overview = session.assess(choice)
+        prompter.raise_if_cancelled()
     plan = session.plan(overview, choice.options, None if candidate.needs else candidate)
     confirm_plan(plan, prompter)
     return session, plan
 
 
-def _ask_for_key(session: Session, overview: Look, prompter: Questions, choice: Choice) -> tuple[Session, Look]:
+def _prompt_for_key(
+    session: RecoverySession, overview: RecoveryOverview, prompter: Prompter, choice: RecoveryChoice
+) -> tuple[RecoverySession, RecoveryOverview]:
     """Prompt for an age identity file until one decrypts the snapshot or the user skips the prompt."""
 
     def parse(response: str) -> Path | None:
@@ -125,27 +134,29 @@ def _ask_for_key(session: Session, overview: Look, prompter: Questions, choice: 
 
     while overview.key_error is not None:
         prompter.screen.line()
-        draw(prompter.screen, plain(f"No available key can decrypt the snapshot: {overview.key_error}"))
-        path = prompter.ask("Enter the path to the age identity file, or press Enter to skip", parse)
+        draw(prompter.screen, escape_unprintable(f"No available key can decrypt the snapshot: {overview.key_error}"))
+        path = prompter.prompt("Enter the path to the age identity file, or press Enter to skip", parse)
         if path is None:
             break
         session = session.with_identity(path)
-        overview = session.look(choice)
+        overview = session.assess(choice)
     return session, overview
 
 
-def _look(session: Session, prompter: Questions, choice: Choice) -> Look:
-    overview = session.look(choice)
-    prompter.stop_if_cancelled()
-    draw(prompter.screen, with_options(assessment_page(overview.assessment, overview.lock), session.completed))
+def _assess(session: RecoverySession, prompter: Prompter, choice: RecoveryChoice) -> RecoveryOverview:
+    overview = session.assess(choice)
+    prompter.raise_if_cancelled()
+    draw(
+        prompter.screen, complete_hints(assessment_page(overview.assessment, overview.lock), session.complete_commands)
+    )
     return overview
 
 
-def ask_about_unseen(overview: Look, prompter: Questions, choice: Choice) -> Choice:
+def prompt_for_member_states(overview: RecoveryOverview, prompter: Prompter, choice: RecoveryChoice) -> RecoveryChoice:
     """Prompt for the state of each member that cannot be inspected, and return the updated choice."""
     statements = dict(choice.statements)
     for member in overview.assessment.members:
-        if member.verdict not in _CANNOT_BE_SEEN or member.name in statements:
+        if member.verdict not in _UNINSPECTED_VERDICTS or member.name in statements:
             continue
         prompter.screen.line()
         draw(
@@ -169,52 +180,58 @@ def ask_about_unseen(overview: Look, prompter: Questions, choice: Choice) -> Cho
     return replace(choice, statements=statements)
 
 
-def _choose(overview: Look, prompter: Questions, options: PlanOptions) -> Candidate | None:
-    _title(prompter.screen, 2, "Recovery methods")
-    already_shown = said_of_members(overview.assessment)
-    draw(prompter.screen, candidate_page(overview.candidates, paste=None, known=already_shown, in_full=False))
+def _choose_method(overview: RecoveryOverview, prompter: Prompter, options: PlanOptions) -> Candidate | None:
+    _print_title(prompter.screen, 2, "Recovery methods")
+    already_shown = assessment_sentences(overview.assessment)
+    draw(prompter.screen, candidate_page(overview.candidates, paste=None, already_shown=already_shown, verbose=False))
     possible = {
         str(number): candidate for number, candidate in enumerate(overview.candidates, start=1) if candidate.is_possible
     }
     if not possible:
-        raise refusal_of(overview.candidates, overview.assessment)
+        raise build_no_method_error(overview.candidates, overview.assessment)
     default = next((number for number, candidate in possible.items() if _is_preferred(candidate, options)), None)
     prompter.screen.line()
     draw(prompter.screen, "Nothing has been changed. You can review the plan before the recovery starts.")
     chosen = possible[prompter.choose("Choose a method", tuple(possible), default=default)]
-    if chosen.way is Way.NOTHING:
+    if chosen.way is RecoveryMethod.NOTHING:
         draw(prompter.screen, "No recovery is needed.")
         return None
     return chosen
 
 
-def _ask_for_moment(overview: Look, candidate: Candidate, prompter: Questions, options: PlanOptions) -> Selector | None:
+def _prompt_for_restore_point(
+    overview: RecoveryOverview, candidate: Candidate, prompter: Prompter, options: PlanOptions
+) -> Selector | None:
     """Prompt for a restore point when rolling back a cluster that has quorum and a change log.
 
     Returns None if the prompt does not apply or if the user chooses the newest snapshot.
     """
-    log = overview.survey.gathered.log.value
+    log = overview.result.gathered.log.value
     is_rollback = (
-        candidate.way is Way.RESTORE and overview.assessment.quorum is QuorumStatus.HELD and options.selector is None
+        candidate.way is RecoveryMethod.RESTORE
+        and overview.assessment.quorum is QuorumStatus.HELD
+        and options.selector is None
     )
     if not is_rollback or log is None or log.newest is None or candidate.moment is not None:
         return None
     prompter.screen.line()
     draw(
         prompter.screen,
-        f"You can restore to any point in time in the change log, up to {moment(log.newest.until)}.",
+        f"You can restore to any point in time in the change log, up to {format_timestamp(log.newest.until)}.",
     )
-    return prompter.ask(
-        "Enter a time (such as 10:42) or a revision, or press Enter for the newest snapshot", _parse_moment_or_revision
+    return prompter.prompt(
+        "Enter a time (such as 10:42) or a revision, or press Enter for the newest snapshot", _parse_time_or_revision
     )
 
 
-def _parse_moment_or_revision(response: str) -> Selector | None:
+def _parse_time_or_revision(response: str) -> Selector | None:
     """Parse a time or a revision, or return None for empty input. Raises UsageError if the input is invalid."""
     if not response:
         return None
     is_revision = response.isdecimal()
-    return parse_choice(Meant(revision=int(response)) if is_revision else Meant(at=response))
+    return parse_choice(
+        RestorePointOptions(revision=int(response)) if is_revision else RestorePointOptions(at=response)
+    )
 
 
 def _is_preferred(candidate: Candidate, options: PlanOptions) -> bool:
@@ -223,21 +240,21 @@ def _is_preferred(candidate: Candidate, options: PlanOptions) -> bool:
     The default is the method specified in the options, or else the recommended method. A specified restore point
     selects the restore even if it still needs confirmation.
     """
-    if options.way is None:
+    if options.method is None:
         return candidate.is_recommended
-    if options.selector is not None and candidate.way is Way.RESTORE:
+    if options.selector is not None and candidate.way is RecoveryMethod.RESTORE:
         return True
-    return candidate.way is options.way and candidate.is_ready and options.member in ("", candidate.target)
+    return candidate.way is options.method and candidate.is_ready and options.member in ("", candidate.target)
 
 
-def confirm_needs(candidate: Candidate, prompter: Questions, choice: Choice) -> Choice:
+def confirm_required_flags(candidate: Candidate, prompter: Prompter, choice: RecoveryChoice) -> RecoveryChoice:
     """Prompt the user to confirm each flag that a recovery method requires, and return the updated choice.
 
     Raises Cancelled if the user declines any flag.
     """
     statements = dict(choice.statements)
-    options = replace(choice.options, way=candidate.way)
-    if candidate.way is Way.RESTORE and options.selector is None:
+    options = replace(choice.options, method=candidate.way)
+    if candidate.way is RecoveryMethod.RESTORE and options.selector is None:
         # Use the restore point that was displayed, even if a newer one exists by now.
         shown = AtTime(candidate.moment.at) if candidate.moment is not None else parse_selector(candidate.target)
         options = replace(options, selector=shown)
@@ -263,23 +280,23 @@ def confirm_needs(candidate: Candidate, prompter: Questions, choice: Choice) -> 
         else:  # a flag, such as --roll-back
             flag: dict[str, Any] = {required_flag.removeprefix("--").replace("-", "_"): True}
             options = replace(options, **flag)
-    return Choice(statements, options)
+    return RecoveryChoice(statements, options)
 
 
-def confirm_plan(plan: Plan, prompter: Questions) -> None:
+def confirm_plan(plan: Plan, prompter: Prompter) -> None:
     """Show a plan and prompt for confirmation. Raises Cancelled if the user quits."""
     screen = prompter.screen
-    _title(screen, 3, "Plan")
-    draw(screen, (way_title(plan.chosen), "strong"), plan_page(plan, known=plan.chosen.reasons), "")
+    _print_title(screen, 3, "Plan")
+    draw(screen, (method_title(plan.chosen), "strong"), plan_page(plan, already_shown=plan.chosen.reasons), "")
     question = "Enter 'see' to show every step, or 'go' to continue to the final confirmation"
     while prompter.choose(question, ("go", "see"), default="go") == "see":
-        draw(screen, plan_page(plan, in_full=True), "")
-    _title(screen, 4, "Confirmation")
-    draw(screen, hint_block(loss_words(plan.chosen.loss), label="Data loss: "))
-    ask_for_confirmation(plan, prompter)
+        draw(screen, plan_page(plan, verbose=True), "")
+    _print_title(screen, 4, "Confirmation")
+    draw(screen, hint_block(describe_loss(plan.chosen.loss), label="Data loss: "))
+    prompt_for_confirmation(plan, prompter)
 
 
-def ask_for_confirmation(plan: Plan, prompter: Questions) -> None:
+def prompt_for_confirmation(plan: Plan, prompter: Prompter) -> None:
     """Require the user to type the cluster name and the plan digest. Raises Cancelled if the user quits."""
     screen = prompter.screen
     if any(step.kind == "talos-wipe" for step in plan.steps):
@@ -302,6 +319,6 @@ def ask_for_confirmation(plan: Plan, prompter: Questions) -> None:
     )
 
 
-def _title(screen: Screen, number: int, text: str) -> None:
+def _print_title(screen: Screen, number: int, text: str) -> None:
     screen.line()
     draw(screen, (f"Step {number} of 4: {text}", "strong"))

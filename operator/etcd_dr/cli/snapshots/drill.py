@@ -6,62 +6,71 @@ from collections.abc import Iterable, Iterator, Sequence
 from datetime import timedelta
 from typing import TYPE_CHECKING
 
-from etcd_dr.cli.cluster_access import open_place
-from etcd_dr.cli.output import Cell, Page, Table, Word, hint_block, table
-from etcd_dr.cli.process import stopped_by_signals
-from etcd_dr.cli.run import Run
-from etcd_dr.cli.snapshots.formatting import closed_page, result_word
-from etcd_dr.cli.snapshots.selection import choose_moment, only_trusted, parse_choice, usable_catalogue
-from etcd_dr.commands import DrillRun
+from etcd_dr.cli.cluster_access import open_cluster
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Cell, Page, StyledText, Table, hint_block, table
+from etcd_dr.cli.process import cancel_on_signals
+from etcd_dr.cli.snapshots.formatting import key_file_warning_page, result_cell
+from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
+from etcd_dr.commands import DrillRunCommand
 from etcd_dr.documents.records import EnvironmentDifferenceDocument, KeyFileCheckDocument, VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.documents.verification import DrillCheckDocument, DrillListDocument, DrillRunDocument, ListedDrillDocument
-from etcd_dr.domain.changes.choosing import MomentToDrill
-from etcd_dr.domain.nodes.surroundings import Difference
-from etcd_dr.domain.snapshots.proof import RECOVERY_PHASES, DrilledMoment, DrillRecord, Proof, ProofResult
+from etcd_dr.domain.changes.selection import DrillRestorePoint
+from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count, duration
-from etcd_dr.domain.text import moment as moment_words
-from etcd_dr.domain.timestamps import time_document
+from etcd_dr.domain.snapshots.verification import (
+    RECOVERY_PHASES,
+    DrillRecord,
+    PointInTimeDrillResult,
+    Verification,
+    VerificationResult,
+)
+from etcd_dr.domain.text import format_count, format_duration, format_timestamp
+from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import Busy, ProofFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.wiring.recovery import find_differences
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 if TYPE_CHECKING:
     from etcd_dr.workflows.snapshots.drill import DrillOutcome
 
 
-CHECKED: dict[bool | None, Word] = {True: ("passed", "good"), False: ("FAILED", "bad"), None: ("skipped", "doubtful")}
+CHECK_RESULT_CELLS: dict[bool | None, StyledText] = {
+    True: ("passed", "good"),
+    False: ("FAILED", "bad"),
+    None: ("skipped", "doubtful"),
+}
 """The table cell for each result of a check against a temporary etcd member."""
 SLOWER_THAN_OBJECTIVE = 2
 """The exit status of a drill that passed but exceeded the recovery time objective."""
-Drill = tuple[Snapshot, Proof]
+SnapshotDrill = tuple[Snapshot, Verification]
 """A snapshot and the result of its drill."""
 
 
-def run_drill(invocation: Run, options: DrillRun) -> int:
+def run_drill(invocation: Invocation, options: DrillRunCommand) -> int:
     from etcd_dr.workflows.snapshots.drill import drill_restore  # Loads numpy.
 
-    selector = parse_choice(options.meant, default=only_trusted(options.trust_unsigned, instead_of="latest-verified"))
-    with stopped_by_signals() as cancellation, open_place(invocation, invocation.context(cancellation)) as access:
+    selector = parse_choice(options.meant, default=default_selector(options.trust_unsigned, fallback="latest-verified"))
+    with cancel_on_signals() as cancellation, open_cluster(invocation, invocation.context(cancellation)) as access:
         target = access.target
         ports = ConfiguredToolset(
             target, access.context, access.archive, environ=invocation.environment
         ).with_identities()
-        catalogue = usable_catalogue(access, options.trust_unsigned)
-        selected = choose_moment(invocation, access, catalogue, selector)
+        catalog = read_trusted_catalog(access, options.trust_unsigned)
+        selected = resolve_restore_point(invocation, access, catalog, selector)
         drill_point = None
         if selected.segments:
-            drill_point = MomentToDrill.of(selected, read_change_log(access.archive), catalogue)
+            drill_point = DrillRestorePoint.of(selected, read_change_log(access.archive), catalog)
         outcome = drill_restore(
             selected.snapshot,
-            ports=ports,
+            dependencies=ports,
             settings=target.drill,
             objective=target.objectives.rto,
-            moment=drill_point,
+            restore_point=drill_point,
             record=options.record,
         )
         differences = find_differences(outcome.snapshot, target, access.archive)
@@ -71,50 +80,50 @@ def run_drill(invocation: Run, options: DrillRun) -> int:
     if outcome.is_restorable:
         verdict = f"restorable: restored with {record.restored_with}, started with etcd {record.started_with}"
         status = SLOWER_THAN_OBJECTIVE if record.meets_objective is False else 0
-    elif outcome.proof.result is ProofResult.FAILED:
+    elif outcome.verification.result is VerificationResult.FAILED:
         verdict = hint("NOT RESTORABLE. Choose another snapshot:", ShellCommand("etcd-dr snapshot list"))
         status = ProofFailed.exit_status
-    if outcome.failed_moment is not None:
+    if outcome.failed_restore_point is not None:
         status = ProofFailed.exit_status
 
     def page() -> Page:
         snapshot = outcome.snapshot
-        elapsed = duration(timedelta(seconds=outcome.duration_seconds))
+        elapsed = format_duration(timedelta(seconds=outcome.duration_seconds))
         yield f"drill finished in {elapsed} (snapshot {snapshot.id}, cluster {snapshot.summary.cluster})"
         yield table(
             ("CHECK", "RESULT", "DETAIL"),
-            ((check.name, CHECKED[check.passed], check.detail) for check in outcome.checks),
+            ((check.name, CHECK_RESULT_CELLS[check.passed], check.detail) for check in outcome.checks),
         )
         yield ["", table(("PHASE", "SECONDS", ""), _phase_rows(record))]
-        yield _rto_words(record)
-        yield hint_block(invocation.paste.completed(verdict), label="")
+        yield _describe_rto(record)
+        yield hint_block(invocation.hints.complete(verdict), label="")
         if record.moment is not None:
-            yield _moment_words(record.moment)
+            yield _describe_drilled_restore_point(record.moment)
         for difference in difference_lines(differences):
-            yield hint_block(invocation.paste.completed(difference), label="- ")
-        yield from closed_page(invocation, outcome.key_files)
-        if outcome.not_recorded:
-            yield f"failed to record the result in the store: {outcome.not_recorded}. Use --no-record to skip this step"
+            yield hint_block(invocation.hints.complete(difference), label="- ")
+        yield from key_file_warning_page(invocation, outcome.key_files)
+        if outcome.store_error_message:
+            yield f"failed to record the result in the store: {outcome.store_error_message}. Use --no-record to skip this step"
 
-    invocation.answer(lambda: _drill_run_document(outcome, differences), page)
+    invocation.print_result(lambda: _drill_run_document(outcome, differences), page)
     return status
 
 
-def _drill_run_document(outcome: DrillOutcome, differences: Iterable[Difference]) -> DrillRunDocument:
+def _drill_run_document(outcome: DrillOutcome, differences: Iterable[EnvironmentDifference]) -> DrillRunDocument:
     return DrillRunDocument(
         snapshot=SnapshotDocument.of(outcome.snapshot),
         is_restorable=outcome.is_restorable,
         meets_objective=outcome.record.meets_objective,
         checks=tuple(map(DrillCheckDocument.of, outcome.checks)),
-        proof=VerificationDocument.of(outcome.proof),
-        not_recorded=outcome.not_recorded,
+        proof=VerificationDocument.of(outcome.verification),
+        not_recorded=outcome.store_error_message,
         duration_seconds=outcome.duration_seconds,
         key_files=tuple(map(KeyFileCheckDocument.of, outcome.key_files)),
         differences=tuple(map(EnvironmentDifferenceDocument.of, differences)),
     )
 
 
-def difference_lines(differences: Iterable[Difference]) -> Iterator[str]:
+def difference_lines(differences: Iterable[EnvironmentDifference]) -> Iterator[str]:
     """Yield a hint for each difference, with the steps to take before and after the recovery."""
     for difference in differences:
         before = f"Before the recovery: {difference.before}" if difference.before else None
@@ -128,22 +137,20 @@ def _phase_rows(record: DrillRecord) -> Iterator[tuple[Cell, ...]]:
         yield name, f"{seconds:.1f}", "" if name in RECOVERY_PHASES else "drill only"
 
 
-def _moment_words(restore_point: DrilledMoment) -> str:
+def _describe_drilled_restore_point(restore_point: PointInTimeDrillResult) -> str:
     labels = {
-        ProofResult.PASSED: "restorable",
-        ProofResult.FAILED: "NOT RESTORABLE (only the base snapshot is restorable)",
-        ProofResult.INCONCLUSIVE: "inconclusive",
+        VerificationResult.PASSED: "restorable",
+        VerificationResult.FAILED: "NOT RESTORABLE (only the base snapshot is restorable)",
+        VerificationResult.INCONCLUSIVE: "inconclusive",
     }
-    description = (
-        f"recovery to revision {restore_point.revision} ({count(restore_point.changes, 'change')} after the snapshot)"
-    )
+    description = f"recovery to revision {restore_point.revision} ({format_count(restore_point.changes, 'change')} after the snapshot)"
     if not restore_point.revision and restore_point.at is not None:
         # The change log could not be read up to the specified time, so the revision is unknown.
-        description = f"recovery to {moment_words(restore_point.at)}"
+        description = f"recovery to {format_timestamp(restore_point.at)}"
     return f"{description}: {labels[restore_point.result]}: {restore_point.detail}"
 
 
-def _rto_words(record: DrillRecord) -> str:
+def _describe_rto(record: DrillRecord) -> str:
     if record.rto_seconds is None:
         return "RTO: not measured, because some phases were skipped"
     measured = (
@@ -155,19 +162,19 @@ def _rto_words(record: DrillRecord) -> str:
     return f"{measured} ({comparison} the objective of {record.objective_seconds:.0f} s)"
 
 
-def list_drills(invocation: Run) -> None:
-    with open_place(invocation) as access:
-        catalogue = read_catalogue(access.archive)
-    drills = catalogue.drills
+def list_drills(invocation: Invocation) -> None:
+    with open_cluster(invocation) as access:
+        catalog = read_catalog(access.archive)
+    drills = catalog.drills
 
     def page() -> Page:
         if drills:
             yield drill_table(drills)
         else:
             yield hint_block(
-                invocation.paste.completed(
+                invocation.hints.complete(
                     hint(
-                        f"no drill has been run for cluster {catalogue.cluster} yet. To run a drill on the newest "
+                        f"no drill has been run for cluster {catalog.cluster} yet. To run a drill on the newest "
                         "snapshot:",
                         ShellCommand("etcd-dr drill run"),
                     )
@@ -177,24 +184,24 @@ def list_drills(invocation: Run) -> None:
 
     def document() -> DrillListDocument:
         listed = tuple(ListedDrillDocument.of(snapshot, verification) for snapshot, verification in drills)
-        return DrillListDocument(cluster=catalogue.cluster, drills=listed)
+        return DrillListDocument(cluster=catalog.cluster, drills=listed)
 
-    invocation.answer(document, page)
+    invocation.print_result(document, page)
 
 
-def drill_table(drills: Sequence[Drill]) -> Table:
+def drill_table(drills: Sequence[SnapshotDrill]) -> Table:
     """Return a table of drills. To save space, details appear only for drills that did not pass."""
     headings = ("DRILLED", "SNAPSHOT", "RESULT", "RTO", "DETAIL")
     column_count = 4 if all(verification.passed for _, verification in drills) else 5
     return table(headings[:column_count], (_drill_row(*drill)[:column_count] for drill in drills))
 
 
-def _drill_row(snapshot: Snapshot, verification: Proof) -> tuple[Cell, ...]:
+def _drill_row(snapshot: Snapshot, verification: Verification) -> tuple[Cell, ...]:
     rto = verification.drill.rto_seconds if verification.drill is not None else None
     return (
-        time_document(verification.at),
+        format_rfc3339(verification.at),
         str(snapshot.id),
-        result_word(verification.result),
+        result_cell(verification.result),
         "" if rto is None else f"{rto:.1f} s",
         "" if verification.passed else verification.detail,
     )

@@ -17,87 +17,88 @@ from shlex import quote
 from typing import TYPE_CHECKING, TextIO
 
 from etcd_dr import boltdb
-from etcd_dr.adapters.local_files import PartFiles
-from etcd_dr.cli.cluster_access import Place, open_place
-from etcd_dr.cli.output import Cell, facts, written_to
-from etcd_dr.cli.process import stopped_by_signals
-from etcd_dr.cli.run import Run
-from etcd_dr.cli.snapshots.selection import choose_moment, only_trusted, parse_choice, usable_catalogue
-from etcd_dr.commands import SnapshotFetch
+from etcd_dr.adapters.local_files import AtomicFileSink
+from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Cell, key_value_table, translate_write_errors
+from etcd_dr.cli.process import cancel_on_signals
+from etcd_dr.cli.snapshots.selection import default_selector, parse_choice, read_trusted_catalog, resolve_restore_point
+from etcd_dr.commands import SnapshotFetchCommand
 from etcd_dr.documents.snapshot_commands import FetchedRestorePointDocument, SnapshotFetchDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
-from etcd_dr.domain.changes.change_log import Moment
+from etcd_dr.domain.changes.change_log import RestorePoint
 from etcd_dr.domain.cluster import outgrows_default_quota
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.etcd_version import LEFT_BY_34, EtcdVersion, restore_by_hand, restore_tool
-from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, Server
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.etcd_version import ETCDCTL_34_RESTORE_WARNING, EtcdVersion, manual_restore_command, restore_tool
+from etcd_dr.domain.nodes.distributions import K0S, K3S, RKE2, DistributionServer
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.companions import CompanionFile
 from etcd_dr.domain.snapshots.manifest import Manifest, membership_options
-from etcd_dr.domain.snapshots.raised_revisions import bump_for
+from etcd_dr.domain.snapshots.revision_bump import bump_for
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count, size
-from etcd_dr.domain.text import moment as moment_words
+from etcd_dr.domain.text import format_count, format_size, format_timestamp
 from etcd_dr.errors import SnapshotNotFound, UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.machine import FileSink, check_new_directory, whole_file
+from etcd_dr.ports.files import FileSink, atomic_file, check_new_directory
 from etcd_dr.wiring.toolset import ConfiguredToolset, make_decoder
 from etcd_dr.workflows.companions import extract_companions, read_companions
 from etcd_dr.workflows.transfer import FetchedSnapshot, fetch_snapshot
 
 if TYPE_CHECKING:
-    from etcd_dr.workflows.changes.build import BuiltMoment
+    from etcd_dr.workflows.changes.build import RestorePointFile
 
 
-_NAMED_BY_K3S = re.compile(r".+-[0-9a-f]{8}", re.ASCII)
+_K3S_MEMBER_NAME = re.compile(r".+-[0-9a-f]{8}", re.ASCII)
 """k3s and RKE2 name each member after its node, followed by eight hexadecimal digits."""
 _STANDARD_OUTPUT = ("-", "/dev/stdout", "/dev/fd/1", "/proc/self/fd/1")
 _BLOCK_BYTES = 1 << 20
-_RAISES_NOTHING = (
+_NO_REVISION_BUMP_WARNING = (
     "This restore command does not bump the revision, so Kubernetes controllers would silently miss changes. Fetch "
     "the file with --raised first."
 )
-_LARGER_THAN_QUOTA = (
+_QUOTA_WARNING = (
     "With the change log applied, the database exceeds etcd's default quota (2 GiB), so etcd would reject all "
     "writes. Start the restored member with a larger --quota-backend-bytes, or run `etcdctl defrag` before clients "
     "start writing."
 )
 
 
-def fetch(invocation: Run, options: SnapshotFetch) -> None:
+def fetch(invocation: Invocation, options: SnapshotFetchCommand) -> None:
     if options.to is None and (options.companions is None or options.raised):
         raise UsageError(
             "no destination was specified",
             next_step="Specify --to FILE, --companions DIRECTORY, or both. See `etcd-dr snapshot fetch --help`.",
         )
-    selector = parse_choice(options.meant, default=only_trusted(options.trust_unsigned, instead_of="latest-verified"))
-    files: FileSink = PartFiles()
+    selector = parse_choice(options.meant, default=default_selector(options.trust_unsigned, fallback="latest-verified"))
+    files: FileSink = AtomicFileSink()
     is_piped = options.to in _STANDARD_OUTPUT
     if is_piped:
-        _refuse_terminal(invocation.process.stdout)
+        _reject_terminal(invocation.process.stdout)
         files = _StandardOutput(invocation.process.stdout)
         invocation = replace(invocation, process=replace(invocation.process, stdout=invocation.stderr))
     elif options.to is not None:
-        check_file(Path(options.to))
-    with stopped_by_signals() as cancellation, open_place(invocation, invocation.context(cancellation)) as access:
-        catalogue = usable_catalogue(access, options.trust_unsigned)
-        restore_point = choose_moment(invocation, access, catalogue, selector)
+        reject_special_file(Path(options.to))
+    with cancel_on_signals() as cancellation, open_cluster(invocation, invocation.context(cancellation)) as access:
+        catalog = read_trusted_catalog(access, options.trust_unsigned)
+        restore_point = resolve_restore_point(invocation, access, catalog, selector)
         companions = (
-            _companions(access, restore_point.snapshot, options.companions) if options.companions is not None else ()
+            _fetch_companions(access, restore_point.snapshot, options.companions)
+            if options.companions is not None
+            else ()
         )
         fetched = None
         extracted: Sequence[Path] = ()
         if options.to is not None:
-            fetched = _fetch(invocation, access, restore_point, options, files=files, known=catalogue.snapshots)
+            fetched = _fetch_database(invocation, access, restore_point, options, files=files, known=catalog.snapshots)
         if options.companions is not None:
-            extracted = extract_companions(companions, options.companions.absolute(), sink=PartFiles())
+            extracted = extract_companions(companions, options.companions.absolute(), sink=AtomicFileSink())
     if is_piped and invocation.options.quiet and invocation.options.output is None:
         return
-    _answer(invocation, access, restore_point, fetched, extracted=extracted, catalogue=catalogue, is_piped=is_piped)
+    _print_result(invocation, access, restore_point, fetched, extracted=extracted, catalog=catalog, is_piped=is_piped)
 
 
 @dataclass(frozen=True, slots=True)
-class _Fetched:
+class _FetchedDatabase:
     """A downloaded plain database file.
 
     `built` is set if changes were applied to the base snapshot. `revision_bump` is 0 if the revision was not bumped.
@@ -107,28 +108,28 @@ class _Fetched:
     size_bytes: int
     digest: Digest
     revision: int
-    built: BuiltMoment | None = None
-    raised_by: int = 0
+    built: RestorePointFile | None = None
+    revision_bump: int = 0
 
 
-def _answer(
-    invocation: Run,
-    access: Place,
-    restore_point: Moment,
-    fetched: _Fetched | None,
+def _print_result(
+    invocation: Invocation,
+    access: ClusterAccess,
+    restore_point: RestorePoint,
+    fetched: _FetchedDatabase | None,
     *,
     extracted: Sequence[Path],
-    catalogue: Catalogue,
+    catalog: Catalog,
     is_piped: bool,
 ) -> None:
     """Print the fetched files and the commands for a manual restore."""
     snapshot = restore_point.snapshot
     built = fetched.built if fetched is not None else None
     revision = fetched.revision if fetched is not None else snapshot.summary.revision
-    revision_bump = fetched.raised_by if fetched is not None else 0
+    revision_bump = fetched.revision_bump if fetched is not None else 0
     restore = None
     if fetched is not None and not is_piped:
-        restore = _restore_by_hand(access, fetched, snapshot, catalogue)
+        restore = _restore_instructions(access, fetched, snapshot, catalog)
 
     file = None
     if fetched is not None:
@@ -143,36 +144,36 @@ def _answer(
         digest=fetched.digest if fetched is not None else None,
         companions=tuple(map(str, extracted)),
         restore_command=restore.command if restore is not None else None,
-        member_commands=restore.of_members if restore is not None else {},
+        member_commands=restore.member_commands if restore is not None else {},
         moment=built_document,
         raised_by=revision_bump,
     )
 
     def rows() -> Iterator[tuple[str, Cell]]:
         if built is not None:
-            yield "point in time", f"{moment_words(built.at)} (time of the last change)"
-            yield "built from", f"{snapshot.id} and {count(built.changes, 'later change')}"
+            yield "point in time", f"{format_timestamp(built.at)} (time of the last change)"
+            yield "built from", f"{snapshot.id} and {format_count(built.changes, 'later change')}"
         else:
             yield "snapshot", str(snapshot.id)
         yield "revision", f"{revision}, bumped by {revision_bump}" if revision_bump else revision
         if fetched is not None:
-            yield "file", f"{'standard output' if is_piped else fetched.path}, {size(fetched.size_bytes)}"
+            yield "file", f"{'standard output' if is_piped else fetched.path}, {format_size(fetched.size_bytes)}"
             yield "checksum", f"{fetched.digest}{'' if built or revision_bump else ' (matches the manifest)'}"
         if restore is not None:
-            for name, command in (restore.of_members or {"": restore.command}).items():
+            for name, command in (restore.member_commands or {"": restore.command}).items():
                 yield f"restore {name}".rstrip(), (command, "whole")
             yield "", restore.note
         if built is not None and outgrows_default_quota(
             built.size_bytes, snapshot_bytes=snapshot.summary.database_bytes
         ):
-            yield "quota", _LARGER_THAN_QUOTA
+            yield "quota", _QUOTA_WARNING
         yield from (("companion file", str(path)) for path in extracted)
 
-    invocation.answer(document, lambda: facts(rows()))
+    invocation.print_result(document, lambda: key_value_table(rows()))
 
 
 def fetch_file(
-    access: Place, snapshot: Snapshot, to: Path, *, overwrite: bool, files: FileSink | None = None
+    access: ClusterAccess, snapshot: Snapshot, to: Path, *, overwrite: bool, files: FileSink | None = None
 ) -> FetchedSnapshot:
     """Download, decrypt and decompress a snapshot to a file."""
     return fetch_snapshot(
@@ -180,20 +181,20 @@ def fetch_file(
         snapshot.manifest,
         to.absolute(),
         decoder=make_decoder(access.target.encryption, tools=access.target.tools),
-        files=files or PartFiles(),
+        files=files or AtomicFileSink(),
         overwrite=overwrite,
     )
 
 
-def _fetch(
-    invocation: Run,
-    access: Place,
-    restore_point: Moment,
-    options: SnapshotFetch,
+def _fetch_database(
+    invocation: Invocation,
+    access: ClusterAccess,
+    restore_point: RestorePoint,
+    options: SnapshotFetchCommand,
     *,
     files: FileSink,
     known: Sequence[Snapshot],
-) -> _Fetched:
+) -> _FetchedDatabase:
     """Write the restore point's database to a file or to standard output.
 
     If changes must be applied, piped output is first built in scratch space. The database is checked against the hashes
@@ -203,17 +204,21 @@ def _fetch(
     overwrite = options.overwrite
     if not restore_point.segments and not options.raised:
         file = fetch_file(access, restore_point.snapshot, to, overwrite=overwrite, files=files)
-        return _Fetched(file.path, file.size_bytes, file.digest, restore_point.snapshot.summary.revision)
-    from etcd_dr.workflows.changes.build import fetch_moment, open_moment  # Loads numpy.
+        return _FetchedDatabase(file.path, file.size_bytes, file.digest, restore_point.snapshot.summary.revision)
+    from etcd_dr.workflows.changes.build import fetch_restore_point, open_restore_point  # Loads numpy.
 
     ports = ConfiguredToolset(access.target, access.context, access.archive, environ=invocation.environment)
     if options.raised:
-        from etcd_dr.workflows.snapshots.raise_revisions import fetch_raised  # Loads numpy.
+        from etcd_dr.workflows.snapshots.bump_revision import fetch_bumped  # Loads numpy.
 
-        bumped = fetch_raised(restore_point, to.absolute(), ports=ports, files=files, overwrite=overwrite, known=known)
-        return _Fetched(bumped.path, bumped.size_bytes, bumped.digest, bumped.revision, bumped.built, bumped.by)
+        bumped = fetch_bumped(
+            restore_point, to.absolute(), dependencies=ports, files=files, overwrite=overwrite, known=known
+        )
+        return _FetchedDatabase(
+            bumped.path, bumped.size_bytes, bumped.digest, bumped.revision, bumped.built, bumped.bump
+        )
     if not isinstance(files, _StandardOutput):
-        built = fetch_moment(
+        built = fetch_restore_point(
             restore_point,
             to.absolute(),
             archive=ports.archive,
@@ -222,16 +227,16 @@ def _fetch(
             overwrite=overwrite,
             known=known,
         )
-        return _Fetched(built.path, built.size_bytes, built.digest, built.revision, built)
-    with open_moment(restore_point, ports=ports, known=known) as built, whole_file(files, to) as part:
+        return _FetchedDatabase(built.path, built.size_bytes, built.digest, built.revision, built)
+    with open_restore_point(restore_point, dependencies=ports, known=known) as built, atomic_file(files, to) as part:
         with access.context.phase("writing", total_bytes=built.size_bytes), built.path.open("rb") as plain:
-            for block in access.context.follow(iter(lambda: plain.read(_BLOCK_BYTES), b"")):
+            for block in access.context.track_chunks(iter(lambda: plain.read(_BLOCK_BYTES), b"")):
                 part.write(block)
-        return _Fetched(built.path, built.size_bytes, built.digest, built.revision, built)
+        return _FetchedDatabase(built.path, built.size_bytes, built.digest, built.revision, built)
 
 
 @dataclass(frozen=True, slots=True)
-class _ByHand:
+class _RestoreInstructions:
     """Instructions for restoring a file manually.
 
     `command` restores a single-member cluster. If the cluster had several voters, `member_commands` maps each member's
@@ -240,27 +245,29 @@ class _ByHand:
 
     command: str
     note: str
-    of_members: Mapping[str, str] = field(default_factory=dict)
+    member_commands: Mapping[str, str] = field(default_factory=dict)
 
 
-def _restore_by_hand(access: Place, fetched: _Fetched, snapshot: Snapshot, catalogue: Catalogue) -> _ByHand:
+def _restore_instructions(
+    access: ClusterAccess, fetched: _FetchedDatabase, snapshot: Snapshot, catalog: Catalog
+) -> _RestoreInstructions:
     """Return restore instructions for the platform's own tool, or for etcd's tool if the platform has no restore
     command.
 
     The revision bump is calculated from the catalog, as it is during a recovery.
     """
     file = quote(str(fetched.path))
-    if platform_restore := _own_restore(fetched.path, snapshot, access.target.server):
+    if platform_restore := _platform_restore_command(fetched.path, snapshot, access.target.server):
         command, note = platform_restore
-        return _ByHand(command, note if fetched.raised_by else f"{_RAISES_NOTHING} {note}")
+        return _RestoreInstructions(command, note if fetched.revision_bump else f"{_NO_REVISION_BUMP_WARNING} {note}")
     version = EtcdVersion.parse(snapshot.summary.etcd_version or "")
-    bump = bump_for(fetched.revision, snapshots=catalogue.snapshots, until=access.context.clock.now())
-    program, options = restore_by_hand(version, bump_revision=bump)
-    legacy_note = f" {LEFT_BY_34}." if restore_tool(version) == "etcdctl" else ""
+    bump = bump_for(fetched.revision, snapshots=catalog.snapshots, until=access.context.clock.now())
+    program, options = manual_restore_command(version, bump_revision=bump)
+    legacy_note = f" {ETCDCTL_34_RESTORE_WARNING}." if restore_tool(version) == "etcdctl" else ""
     command = " ".join(
-        [f"{program} snapshot restore {file} --data-dir NEW-DIRECTORY", *(() if fetched.raised_by else options)]
+        [f"{program} snapshot restore {file} --data-dir NEW-DIRECTORY", *(() if fetched.revision_bump else options)]
     )
-    if fetched.raised_by:
+    if fetched.revision_bump:
         note = "The revision in this file is already bumped."
     elif options:
         note = "The command bumps the revision to prevent Kubernetes watchers and caches from missing changes."
@@ -273,16 +280,18 @@ def _restore_by_hand(access: Place, fetched: _Fetched, snapshot: Snapshot, catal
     topology = snapshot.manifest.topology
     token = f"restored-{access.context.clock.now():%Y%m%dT%H%M%SZ}"
     if sum(not member.is_learner for member in topology) < 2:
-        return _ByHand(command, note + legacy_note)
+        return _RestoreInstructions(command, note + legacy_note)
     member_commands = {name: " ".join([command, *flags]) for name, flags in membership_options(topology, token).items()}
     cluster_steps = (
         "Copy the file to every node. Stop etcd on all nodes and move the old data aside. On each node, run the "
         "restore command for its member. Then start etcd on all nodes."
     )
-    return _ByHand(command, f"{note}{legacy_note} {cluster_steps}", member_commands)
+    return _RestoreInstructions(command, f"{note}{legacy_note} {cluster_steps}", member_commands)
 
 
-def _own_restore(file: Path, snapshot: Snapshot, server: Server | None) -> tuple[str, str] | None:
+def _platform_restore_command(
+    file: Path, snapshot: Snapshot, server: DistributionServer | None
+) -> tuple[str, str] | None:
     """Return the restore command and a note for Talos, k0s, k3s or RKE2, or None for other platforms.
 
     `server` is the distribution's server from the configuration, if there is one.
@@ -307,11 +316,11 @@ def _own_restore(file: Path, snapshot: Snapshot, server: Server | None) -> tuple
                 "controllers. For the full procedure, see `etcd-dr docs restore-an-external-backup`."
             ),
         )
-    server = server or _server_of(file, manifest)
+    server = server or _detect_server(file, manifest)
     if server is None:
         return None
     return (
-        server.restore(str(file)),
+        server.restore_command(str(file)),
         (
             "Stop all servers, and run this command on one server only. Then rejoin the other servers. For the full "
             "procedure, see `etcd-dr docs restore-an-external-backup`."
@@ -319,18 +328,18 @@ def _own_restore(file: Path, snapshot: Snapshot, server: Server | None) -> tuple
     )
 
 
-def _server_of(file: Path, manifest: Manifest) -> Server | None:
+def _detect_server(file: Path, manifest: Manifest) -> DistributionServer | None:
     """Detect k3s or RKE2 from a snapshot's member names and keys. Return None for other platforms."""
     is_k3s = manifest.source.platform == "k3s"
-    if not is_k3s and not any(_NAMED_BY_K3S.fullmatch(member.name) for member in manifest.topology):
+    if not is_k3s and not any(_K3S_MEMBER_NAME.fullmatch(member.name) for member in manifest.topology):
         return None
     keys = [key for key, _ in boltdb.records_with(file, (b"/bootstrap/", b".node-password."))]
     if not is_k3s and not keys:
         return None
-    return Server(RKE2 if any(key.endswith(b".node-password.rke2") for key in keys) else K3S)
+    return DistributionServer(RKE2 if any(key.endswith(b".node-password.rke2") for key in keys) else K3S)
 
 
-def _refuse_terminal(stream: TextIO) -> None:
+def _reject_terminal(stream: TextIO) -> None:
     if stream.isatty():
         raise UsageError(
             "refusing to write the snapshot to a terminal: it is binary and contains all of the cluster's Secrets",
@@ -340,7 +349,7 @@ def _refuse_terminal(stream: TextIO) -> None:
         )
 
 
-def check_file(to: Path) -> None:
+def reject_special_file(to: Path) -> None:
     """Raise UsageError if the destination is a device, pipe or socket, because a regular file would replace it."""
     try:
         mode = os.stat(to).st_mode  # noqa: PTH116 - follows symbolic links
@@ -360,11 +369,11 @@ def check_file(to: Path) -> None:
 class _StandardOutput:
     """A `FileSink` and `PartFile` that writes to standard output and withholds the last bytes until `commit`."""
 
-    _HELD_BACK_BYTES = 512
+    _TAIL_BYTES = 512
 
     def __init__(self, stream: TextIO) -> None:
         self._stream = stream
-        self._held = b""
+        self._tail = b""
 
     def begin_file(
         self,
@@ -380,27 +389,27 @@ class _StandardOutput:
         raise AssertionError("standard output has no path")
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        pending = self._held + bytes(data)
-        self._held = pending[-self._HELD_BACK_BYTES :]
-        self._send(pending[: -self._HELD_BACK_BYTES])
+        pending = self._tail + bytes(data)
+        self._tail = pending[-self._TAIL_BYTES :]
+        self._send(pending[: -self._TAIL_BYTES])
 
     def flush_ahead(self) -> None:
         """Do nothing, because every write is already flushed."""
 
     def commit(self) -> Path:
-        self._send(self._held)
+        self._send(self._tail)
         return Path("-")
 
     def abort(self) -> None:
-        self._held = b""
+        self._tail = b""
 
     def _send(self, data: bytes) -> None:
-        with written_to(self._stream):
+        with translate_write_errors(self._stream):
             self._stream.buffer.write(data)
             self._stream.buffer.flush()
 
 
-def _companions(access: Place, snapshot: Snapshot, directory: Path) -> tuple[CompanionFile, ...]:
+def _fetch_companions(access: ClusterAccess, snapshot: Snapshot, directory: Path) -> tuple[CompanionFile, ...]:
     """Download the companion files, after checking that the snapshot has some and that the directory is usable."""
     stored = snapshot.manifest.companions
     if stored is None:

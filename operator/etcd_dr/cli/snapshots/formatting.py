@@ -4,62 +4,62 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 
-from etcd_dr.cli.output import STYLE_OF, Page, Table, Word, hint_block, table
-from etcd_dr.cli.run import Run
-from etcd_dr.domain.signatures import Standing
-from etcd_dr.domain.snapshots.key_files import closed_secrets
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import STATUS_STYLES, Page, StyledText, Table, hint_block, table
+from etcd_dr.domain.signatures import SignatureStatus
+from etcd_dr.domain.snapshots.key_files import find_key_file_problem
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
-from etcd_dr.domain.snapshots.proof import Proof, ProofResult
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
-from etcd_dr.domain.text import size
+from etcd_dr.domain.snapshots.verification import Verification, VerificationResult
+from etcd_dr.domain.text import format_size
 
-_MOST_OF_A_NAME = 24
-_DATA_WORDS = {DataPresence.MISSING: "DATA MISSING", DataPresence.SIZE_DIFFERS: "SIZE DIFFERS"}
-_STANDING_WORDS: dict[Standing, Word] = {
-    Standing.UNSIGNED: ("unsigned", "doubtful"),
-    Standing.UNTRUSTED: ("NOT TRUSTED", "bad"),
-    Standing.BROKEN: ("INVALID", "bad"),
+_MAX_SIGNER_LENGTH = 24
+_DATA_PROBLEM_LABELS = {DataPresence.MISSING: "DATA MISSING", DataPresence.SIZE_DIFFERS: "SIZE DIFFERS"}
+_SIGNATURE_PROBLEM_CELLS: dict[SignatureStatus, StyledText] = {
+    SignatureStatus.UNSIGNED: ("unsigned", "doubtful"),
+    SignatureStatus.UNTRUSTED: ("NOT TRUSTED", "bad"),
+    SignatureStatus.BROKEN: ("INVALID", "bad"),
 }
 
 
-def signer_word(snapshot: Snapshot) -> Word:
+def signer_cell(snapshot: Snapshot) -> StyledText:
     """Return a table cell with the signer's shortened name, or with the status if the signature is not trusted."""
-    name = snapshot.vouching.signer
-    short_name = name if len(name) <= _MOST_OF_A_NAME else f"{name[: _MOST_OF_A_NAME - 3]}..."
-    return _STANDING_WORDS.get(snapshot.vouching.standing, (short_name, ""))
+    name = snapshot.signature.signer
+    short_name = name if len(name) <= _MAX_SIGNER_LENGTH else f"{name[: _MAX_SIGNER_LENGTH - 3]}..."
+    return _SIGNATURE_PROBLEM_CELLS.get(snapshot.signature.status, (short_name, ""))
 
 
-def closed_page(invocation: Run, key_files: Sequence[KeyFileTrial]) -> Page:
+def key_file_warning_page(invocation: Invocation, key_files: Sequence[KeyFileTrial]) -> Page:
     """Yield a warning and a hint if an API server key file cannot decrypt the snapshot's encrypted objects."""
-    if (problem := closed_secrets(key_files)) is not None:
+    if (problem := find_key_file_problem(key_files)) is not None:
         yield f"warning: {problem.summary}"
-        yield hint_block(invocation.paste.completed(problem.next_step))
+        yield hint_block(invocation.hints.complete(problem.next_step))
 
 
-def size_words(manifest: Manifest) -> str:
+def format_snapshot_size(manifest: Manifest) -> str:
     """Format the database size and the stored size of a snapshot."""
-    return f"{size(manifest.database.size_bytes)} ({size(manifest.stored_size_bytes)} stored)"
+    return f"{format_size(manifest.database.size_bytes)} ({format_size(manifest.stored_size_bytes)} stored)"
 
 
-def proven_word(snapshot: Snapshot) -> Word:
+def verification_cell(snapshot: Snapshot) -> StyledText:
     """Return a table cell with the snapshot's verification level, or with its problem if it is unusable."""
     if snapshot.data is not DataPresence.PRESENT:
-        return _DATA_WORDS[snapshot.data], "bad"
+        return _DATA_PROBLEM_LABELS[snapshot.data], "bad"
     if snapshot.is_damaged:
         return "DAMAGED", "bad"
     if snapshot.level is None:
         return "no", "doubtful"
-    return snapshot.level.value, "good" if snapshot.is_proven else "doubtful"
+    return snapshot.level.value, "good" if snapshot.is_verified else "doubtful"
 
 
-def proof_table(verifications: Iterable[Proof]) -> Table:
+def verification_table(verifications: Iterable[Verification]) -> Table:
     """Return a table of verification results, ordered from the lowest level to the highest."""
     ordered = sorted(verifications, key=lambda verification: verification.level.rank)
     rows = (
-        (verification.level.value, result_word(verification.result), verification.detail) for verification in ordered
+        (verification.level.value, result_cell(verification.result), verification.detail) for verification in ordered
     )
     return table(("LEVEL", "RESULT", "DETAIL"), rows)
 
 
-def result_word(result: ProofResult) -> Word:
-    return result.value, STYLE_OF[result]
+def result_cell(result: VerificationResult) -> StyledText:
+    return result.value, STATUS_STYLES[result]

@@ -2,30 +2,30 @@
 
 from __future__ import annotations
 
-from etcd_dr.cli.output import STYLE_OF, Page, hint_block
-from etcd_dr.cli.run import Run
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import STATUS_STYLES, Page, hint_block
 from etcd_dr.documents.snapshot_list import HiddenWarningDocument
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
-from etcd_dr.domain.snapshots.judgement import Judgement
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.evaluation import BackupEvaluation
+from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 
 
-def hidden_page(invocation: Run, catalogue: Catalogue) -> Page:
+def hidden_page(invocation: Invocation, catalog: Catalog) -> Page:
     """Yield a warning if snapshots are hidden, or if that cannot be checked."""
-    if (finding := _find(catalogue)) is not None:
-        yield f"warning: {finding.summary}", STYLE_OF[finding.severity]
-        yield hint_block(invocation.paste.completed(finding.next_step), label="  next: ")
+    if (finding := _find_warning(catalog)) is not None:
+        yield f"warning: {finding.summary}", STATUS_STYLES[finding.severity]
+        yield hint_block(invocation.hints.complete(finding.next_step), label="  next: ")
 
 
-def hidden_document(invocation: Run, catalogue: Catalogue) -> HiddenWarningDocument | None:
+def hidden_document(invocation: Invocation, catalog: Catalog) -> HiddenWarningDocument | None:
     """Return the JSON form of the hidden-snapshot warning, or None if there is no warning."""
-    if (finding := _find(catalogue)) is None:
+    if (finding := _find_warning(catalog)) is None:
         return None
-    next_step = invocation.paste.completed(finding.next_step)
+    next_step = invocation.hints.complete(finding.next_step)
     return HiddenWarningDocument(code=finding.code, summary=finding.summary, next_step=next_step)
 
 
-def _find(catalogue: Catalogue) -> Judgement | None:
-    if not catalogue.hidden and catalogue.hidden_check_failure is None:
+def _find_warning(catalog: Catalog) -> BackupEvaluation | None:
+    if not catalog.hidden and catalog.hidden_check_failure is None:
         return None
-    return judge_hidden(catalogue)
+    return evaluate_hidden(catalog)

@@ -8,33 +8,33 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
-from etcd_dr.cli.cluster_access import Place, open_place
-from etcd_dr.cli.output import Cell, Page, facts, hint_block
-from etcd_dr.cli.process import stopped_by_signals, whoami
-from etcd_dr.cli.run import Run
-from etcd_dr.cli.snapshots.formatting import proven_word
+from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Cell, Page, hint_block, key_value_table
+from etcd_dr.cli.process import cancel_on_signals, whoami
+from etcd_dr.cli.snapshots.formatting import verification_cell
 from etcd_dr.cli.snapshots.save import parse_labels
-from etcd_dr.commands import SnapshotImport
+from etcd_dr.commands import SnapshotImportCommand
 from etcd_dr.documents.snapshot_commands import ImportedFileDocument, RejectedImportDocument, SnapshotImportDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
-from etcd_dr.domain.snapshots.selection import parse_moment
-from etcd_dr.domain.text import count, moment, size
-from etcd_dr.domain.watched.scan_plan import FoundFile, with_clocks
+from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile, with_utc_offsets
+from etcd_dr.domain.snapshots.selection import parse_time_selector
+from etcd_dr.domain.text import format_count, format_size, format_timestamp
 from etcd_dr.errors import EtcdDrError, FileUnreadable, TimeUnknown, UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.snapshots.commit import check_can_store
-from etcd_dr.workflows.watched.import_file import (
+from etcd_dr.workflows.external_backups.import_file import (
     NOT_A_SNAPSHOT,
-    ImportOrder,
     ImportOutcome,
+    ImportRequest,
     foreign_objects,
     import_file,
     import_object,
 )
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.commit import check_can_store
 
 
-def import_(invocation: Run, options: SnapshotImport) -> int:
+def import_(invocation: Invocation, options: SnapshotImportCommand) -> int:
     if not options.files and not options.stored_object:
         raise UsageError(
             "no file was specified",
@@ -42,15 +42,15 @@ def import_(invocation: Run, options: SnapshotImport) -> int:
                 "Specify the file to import, for example:", ShellCommand("etcd-dr snapshot import ./snapshot.db")
             ),
         )
-    taken_at = parse_moment(options.taken_at).moment if options.taken_at is not None else None
+    taken_at = parse_time_selector(options.taken_at).timestamp if options.taken_at is not None else None
     labels = parse_labels(options.label)
     with (
-        stopped_by_signals() as cancellation,
-        open_place(invocation, invocation.context(cancellation, is_awaited=False)) as access,
+        cancel_on_signals() as cancellation,
+        open_cluster(invocation, invocation.context(cancellation, is_awaited=False)) as access,
     ):
         labels = {**access.target.labels, **labels}
-        request = ImportOrder(whoami(), taken_at=taken_at, platform=options.platform, labels=labels)
-        outcomes, rejected = _import(access, request, options.files or (), options.stored_object or ())
+        request = ImportRequest(whoami(), taken_at=taken_at, platform=options.platform, labels=labels)
+        outcomes, rejected = _import_all(access, request, options.files or (), options.stored_object or ())
     if not outcomes and not rejected:
         invocation.warn(
             "nothing was imported, because there are no files to import under the specified prefix. "
@@ -68,15 +68,15 @@ def import_(invocation: Run, options: SnapshotImport) -> int:
         for index, (name, outcome) in enumerate(outcomes):
             if index:
                 yield ""
-            yield facts(_facts(name, outcome))
+            yield key_value_table(_import_rows(name, outcome))
             for warning in outcome.warnings:
-                yield hint_block(invocation.paste.completed(warning), label="warning: ")
+                yield hint_block(invocation.hints.complete(warning), label="warning: ")
         for name, error in rejected:
             yield f"not imported: {name}: {error.message}"
             if isinstance(error, TimeUnknown):
-                yield hint_block(invocation.paste.completed(error.next_step), label="  next: ")
+                yield hint_block(invocation.hints.complete(error.next_step), label="  next: ")
 
-    invocation.answer(document, page)
+    invocation.print_result(document, page)
     return rejected[0][1].exit_status if rejected else 0
 
 
@@ -90,23 +90,23 @@ def _imported_file_document(name: str, outcome: ImportOutcome) -> ImportedFileDo
     )
 
 
-def _import(
-    access: Place, request: ImportOrder, files: Iterable[Path], keys: Iterable[str]
+def _import_all(
+    access: ClusterAccess, request: ImportRequest, files: Iterable[Path], keys: Iterable[str]
 ) -> tuple[list[tuple[str, ImportOutcome]], list[tuple[str, EtcdDrError]]]:
     """Import the files and objects, and return the successful and the rejected imports.
 
     If several files or a prefix are specified, an invalid file does not stop the remaining imports.
     """
-    ports = access.ports.with_identities()
+    ports = access.toolset.with_identities()
     check_can_store(ports)  # Report a problem that affects all files only once.
     outcomes: list[tuple[str, ImportOutcome]] = []
     rejected: list[tuple[str, EtcdDrError]] = []
     paths = [*files]
-    requests = _dated(request, _found(paths))
+    requests = _requests_by_file(request, _stat_files(paths))
     for file in paths:
-        catalogue = read_catalogue(access.archive)
+        catalog = read_catalog(access.archive)
         try:
-            outcome = import_file(file, requests.get(str(file), request), catalogue, ports=ports)
+            outcome = import_file(file, requests.get(str(file), request), catalog, dependencies=ports)
             outcomes.append((str(file), outcome))
         except (*NOT_A_SNAPSHOT, FileUnreadable) as error:
             if len(paths) == 1:
@@ -116,12 +116,14 @@ def _import(
     for key in keys:
         is_prefix = key.endswith("/")
         objects = [*foreign_objects(access.store, key, layout=access.layout)] if is_prefix else []
-        requests = _dated(request, (FoundFile(entry.key, entry.size_bytes, entry.modified_at) for entry in objects))
+        requests = _requests_by_file(
+            request, (ListedBackupFile(entry.key, entry.size_bytes, entry.modified_at) for entry in objects)
+        )
         object_keys = [entry.key for entry in objects] if is_prefix else [key]
         for object_key in object_keys:
-            catalogue = read_catalogue(access.archive)
+            catalog = read_catalog(access.archive)
             try:
-                outcome = import_object(object_key, requests.get(object_key, request), catalogue, ports=ports)
+                outcome = import_object(object_key, requests.get(object_key, request), catalog, dependencies=ports)
                 outcomes.append((object_key, outcome))
             except NOT_A_SNAPSHOT as error:
                 if object_key == key:
@@ -130,23 +132,26 @@ def _import(
     return outcomes, rejected
 
 
-def _found(files: Iterable[Path]) -> Iterator[FoundFile]:
+def _stat_files(files: Iterable[Path]) -> Iterator[ListedBackupFile]:
     for file in files:
         with suppress(OSError, ValueError):  # The import itself reports the error.
             file_stat = file.stat()
-            yield FoundFile(str(file), file_stat.st_size, datetime.fromtimestamp(file_stat.st_mtime, UTC))
+            yield ListedBackupFile(str(file), file_stat.st_size, datetime.fromtimestamp(file_stat.st_mtime, UTC))
 
 
-def _dated(request: ImportOrder, files: Iterable[FoundFile]) -> dict[str, ImportOrder]:
+def _requests_by_file(request: ImportRequest, files: Iterable[ListedBackupFile]) -> dict[str, ImportRequest]:
     """Return an import request for each file. The time zone of the file names is inferred from all files together."""
-    return {file.name: replace(request, clock=file.clock) for file in with_clocks(files)}
+    return {file.name: replace(request, utc_offset=file.utc_offset) for file in with_utc_offsets(files)}
 
 
-def _facts(name: str, outcome: ImportOutcome) -> Iterator[tuple[str, Cell]]:
+def _import_rows(name: str, outcome: ImportOutcome) -> Iterator[tuple[str, Cell]]:
     manifest = outcome.snapshot.manifest
     database = outcome.snapshot.manifest.database
     yield "file", f"{name}, {' in '.join(reversed(outcome.layers))}" if outcome.layers else name
     yield "snapshot", manifest.id if outcome.is_new else f"{manifest.id} (already in the store)"
-    yield "taken", moment(manifest.taken_at)
-    yield "revision", f"{database.revision}, {count(database.live_keys, 'live key')}, {size(database.size_bytes)}"
-    yield "verified", proven_word(outcome.snapshot)
+    yield "taken", format_timestamp(manifest.taken_at)
+    yield (
+        "revision",
+        f"{database.revision}, {format_count(database.live_keys, 'live key')}, {format_size(database.size_bytes)}",
+    )
+    yield "verified", verification_cell(outcome.snapshot)

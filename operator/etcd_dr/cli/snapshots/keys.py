@@ -13,15 +13,15 @@ from contextlib import suppress
 from pathlib import Path
 
 from etcd_dr.adapters.context import SystemClock
+from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.process import whoami
-from etcd_dr.cli.run import Run
-from etcd_dr.commands import Keygen
+from etcd_dr.commands import KeygenCommand
 from etcd_dr.documents.keys import (
     EncryptionKeyDocument,
     PublicKeyDocument,
     SigningKeyDocument,
 )
-from etcd_dr.domain.timestamps import time_document
+from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import FileUnreadable, UsageError
 from etcd_dr.hints import ShellCommand, hint
 
@@ -48,10 +48,10 @@ trust:
     - {public}"""
 
 
-def keygen(invocation: Run, options: Keygen) -> None:
+def keygen(invocation: Invocation, options: KeygenCommand) -> None:
     if options.public_of is not None:
-        public = _public_half(options.public_of)
-        invocation.answer(PublicKeyDocument(file=str(options.public_of), public_key=public), (public, "whole"))
+        public = _read_public_key(options.public_of)
+        invocation.print_result(PublicKeyDocument(file=str(options.public_of), public_key=public), (public, "whole"))
         return
     if options.signing and options.post_quantum:
         raise UsageError(
@@ -60,7 +60,9 @@ def keygen(invocation: Run, options: Keygen) -> None:
             next_step="Specify only one of these options.",
         )
     file = options.file
-    public, private = _signing_pair() if options.signing else _encryption_pair(post_quantum=options.post_quantum)
+    public, private = (
+        _generate_signing_pair() if options.signing else _generate_encryption_pair(post_quantum=options.post_quantum)
+    )
     if file is None:
         invocation.note(f"Public key: {public}")
         invocation.screen.write(private)
@@ -69,11 +71,11 @@ def keygen(invocation: Run, options: Keygen) -> None:
     document: SigningKeyDocument | EncryptionKeyDocument
     if options.signing:
         public_file = file.with_name(f"{file.name}.pub")
-        _write_new({file: (private, 0o600), public_file: (f"{public}\n", 0o644)})
+        _write_new_files({file: (private, 0o600), public_file: (f"{public}\n", 0o644)})
         document = SigningKeyDocument(file=str(file), public_key_file=str(public_file), signer=public)
         instructions = _HOW_TO_SIGN.format(file=file, public_file=public_file, path=file.absolute(), public=public)
     else:
-        _write_new({file: (private, 0o600)})
+        _write_new_files({file: (private, 0o600)})
         document = EncryptionKeyDocument(file=str(file), recipient=public)
         instructions = _HOW_TO_ENCRYPT.format(file=file, public=public)
 
@@ -82,13 +84,13 @@ def keygen(invocation: Run, options: Keygen) -> None:
         for line in instructions.split("\n"):  # A single note cannot contain blank lines.
             invocation.note(line)
 
-    invocation.answer(document, print_key)
+    invocation.print_result(document, print_key)
 
 
-def _public_half(file: Path) -> str:
+def _read_public_key(file: Path) -> str:
     """Return the public key of an age identity or an SSH private key. Raises FileUnreadable for any other file."""
     # cryptography and pyrage are slow to import, so they are loaded on demand.
-    from etcd_dr.adapters.signatures import named_signer
+    from etcd_dr.adapters.signatures import signer_for_key
     from etcd_dr.adapters.signing_key import parse_signing_key
 
     try:
@@ -102,10 +104,10 @@ def _public_half(file: Path) -> str:
 
         with suppress(IdentityError):
             return str(x25519.Identity.from_str(match[0].decode()).to_public())
-    return named_signer(parse_signing_key(text, subject=str(file)).public, file).line
+    return signer_for_key(parse_signing_key(text, subject=str(file)).public_key, file).line
 
 
-def _encryption_pair(*, post_quantum: bool) -> tuple[str, str]:
+def _generate_encryption_pair(*, post_quantum: bool) -> tuple[str, str]:
     """Generate an age key pair, and return the recipient and the content of the identity file."""
     # pyrage is imported here, because signing keys do not need it.
     if post_quantum:
@@ -118,22 +120,22 @@ def _encryption_pair(*, post_quantum: bool) -> tuple[str, str]:
         key = x25519.Identity.generate()
         public = str(key.to_public())
         identity = str(key)
-    now = time_document(SystemClock().now())  # Avoid `invocation.context()`: the configuration may not exist yet.
+    now = format_rfc3339(SystemClock().now())  # Avoid `invocation.context()`: the configuration may not exist yet.
     return public, f"# created: {now}\n# public key: {public}\n{identity}\n"
 
 
-def _signing_pair() -> tuple[str, str]:
+def _generate_signing_pair() -> tuple[str, str]:
     """Generate a signing key pair, and return the public key and the content of the private key file.
 
     The public key's comment is the current user.
     """
-    from etcd_dr.adapters.signing_key import make_pair  # Loads cryptography.
+    from etcd_dr.adapters.signing_key import generate_key_pair  # Loads cryptography.
 
-    public, private = make_pair()
+    public, private = generate_key_pair()
     return f"{public} {whoami()}", private
 
 
-def _write_new(files: Mapping[Path, tuple[str, int]]) -> None:
+def _write_new_files(files: Mapping[Path, tuple[str, int]]) -> None:
     """Create files from a mapping of paths to (content, mode), and remove them again if any write fails.
 
     Raises UsageError if a file already exists.
@@ -141,7 +143,7 @@ def _write_new(files: Mapping[Path, tuple[str, int]]) -> None:
     created: list[Path] = []
     try:
         for path, (text, mode) in files.items():
-            with os.fdopen(_opened(path, mode), "w", encoding="utf-8") as file:
+            with os.fdopen(_create_exclusively(path, mode), "w", encoding="utf-8") as file:
                 created.append(path)
                 file.write(text)
                 file.flush()
@@ -152,7 +154,7 @@ def _write_new(files: Mapping[Path, tuple[str, int]]) -> None:
         raise
 
 
-def _opened(path: Path, mode: int) -> int:
+def _create_exclusively(path: Path, mode: int) -> int:
     try:
         return os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode)
     except FileExistsError as error:

@@ -13,13 +13,13 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 from itertools import islice, pairwise
 
-from etcd_dr.cli.cluster_access import Place, open_place_to_read
-from etcd_dr.cli.output import Cell, Output, Page, Table, draw, hint_block, long_document_text, table
-from etcd_dr.cli.run import Run
-from etcd_dr.cli.snapshots.formatting import proven_word, signer_word
+from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster_for_reading
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Cell, OutputFormat, Page, Table, document_chunks, draw, hint_block, table
+from etcd_dr.cli.snapshots.formatting import signer_cell, verification_cell
 from etcd_dr.cli.snapshots.hidden import hidden_document, hidden_page
-from etcd_dr.cli.snapshots.selection import find_log
-from etcd_dr.commands import SnapshotList
+from etcd_dr.cli.snapshots.selection import find_change_log
+from etcd_dr.commands import SnapshotListCommand
 from etcd_dr.documents.changes import ChangeLogCoverageDocument, CoveredRangeDocument
 from etcd_dr.documents.snapshot_list import ListedSnapshotDocument, NearbyClusterDocument, SnapshotListDocument
 from etcd_dr.documents.snapshots import (
@@ -32,51 +32,49 @@ from etcd_dr.documents.snapshots import (
     VanishedSnapshotDocument,
 )
 from etcd_dr.domain.changes.change_log import ChangeLog
-from etcd_dr.domain.clock_skew import table_age
+from etcd_dr.domain.clock_skew import format_table_age
 from etcd_dr.domain.layout import FORMAT_VERSION
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.keys import KeysAtHand, NeededKey, needed_keys
-from etcd_dr.domain.snapshots.selection import nobody_vouches
-from etcd_dr.domain.snapshots.signature_findings import judge_signatures
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.keys import AvailableKeys, NeededKey, needed_keys
+from etcd_dr.domain.snapshots.selection import describe_all_unsigned
+from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count, long_duration, moment, size
+from etcd_dr.domain.text import format_count, format_prose_duration, format_size, format_timestamp
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.clusters import find_elsewhere
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.clusters import find_nearby_clusters
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 
-_MOST_GAPS = 5
-_MOST_ELSEWHERE = 10
+_MAX_GAPS = 5
+_MAX_NEARBY_CLUSTERS = 10
 
 
-def _coverage_document(
-    log: ChangeLog | None, catalogue: Catalogue, *, now: datetime
-) -> ChangeLogCoverageDocument | None:
+def _coverage_document(log: ChangeLog | None, catalog: Catalog, *, now: datetime) -> ChangeLogCoverageDocument | None:
     if log is None or not log.spans:
         return None
     return ChangeLogCoverageDocument(
-        is_recorded=log.is_followed(now=now),
-        covered=tuple(map(CoveredRangeDocument.of, reversed(log.covered(catalogue.snapshots)))),
+        is_recorded=log.is_recording(now=now),
+        covered=tuple(map(CoveredRangeDocument.of, reversed(log.recovery_windows(catalog.snapshots)))),
     )
 
 
-def draw_covered(invocation: Run, log: ChangeLog | None, catalogue: Catalogue, *, now: datetime) -> Page:
+def _coverage_page(invocation: Invocation, log: ChangeLog | None, catalog: Catalog, *, now: datetime) -> Page:
     """Yield the point-in-time recovery window and its gaps."""
     if log is None or not log.spans:
         return
-    covered = log.covered(catalogue.snapshots)[::-1]
+    covered = log.recovery_windows(catalog.snapshots)[::-1]
     if not covered:
         yield "point-in-time recovery is not available: none of these snapshots is a base snapshot for the change log"
         return
     window = replace(covered[0], since=covered[-1].since)
-    yield f"the change log covers {window.words(now=now)}"
-    for later, earlier in islice(pairwise(covered), _MOST_GAPS):
-        length = long_duration(later.since - earlier.until)
-        yield f"  gap from {moment(earlier.until)} to {moment(later.since)} ({length})"
-    if len(covered) - 1 > _MOST_GAPS:
-        yield f"  {count(len(covered) - 1 - _MOST_GAPS, 'older gap')} not shown (use -o json)"
-    if not log.is_followed(now=now):
+    yield f"the change log covers {window.describe(now=now)}"
+    for later, earlier in islice(pairwise(covered), _MAX_GAPS):
+        length = format_prose_duration(later.since - earlier.until)
+        yield f"  gap from {format_timestamp(earlier.until)} to {format_timestamp(later.since)} ({length})"
+    if len(covered) - 1 > _MAX_GAPS:
+        yield f"  {format_count(len(covered) - 1 - _MAX_GAPS, 'older gap')} not shown (use -o json)"
+    if not log.is_recording(now=now):
         yield hint_block(
-            invocation.paste.completed(
+            invocation.hints.complete(
                 hint("recording has stopped. To find the cause, run:", ShellCommand("etcd-dr health"))
             ),
             label="  ",
@@ -91,77 +89,77 @@ class _NearbyCluster:
     """The URL, quoted for use as the value of `--store` in a shell."""
 
 
-def list_snapshots(invocation: Run, options: SnapshotList) -> None:
-    with open_place_to_read(invocation) as access:
-        catalogue = read_catalogue(access.archive, newest=options.limit)
+def list_snapshots(invocation: Invocation, options: SnapshotListCommand) -> None:
+    with open_cluster_for_reading(invocation) as access:
+        catalog = read_catalog(access.archive, newest=options.limit)
         url = access.store.url(access.layout.root)
-        log = find_log(invocation, access)
-        nearby = () if catalogue.everything else tuple(_elsewhere(invocation, access))
-        keys = find_needed_keys(access, catalogue.snapshots)
-        with_signers = access.store.signatures.are_asked_for
+        log = find_change_log(invocation, access)
+        nearby = () if catalog.all_snapshots else tuple(_find_nearby_clusters(invocation, access))
+        keys = find_needed_keys(access, catalog.snapshots)
+        with_signers = access.store.signatures.are_required
     now = access.context.clock.now()
-    listed = catalogue.everything[-options.limit :] if options.limit else catalogue.everything
+    listed = catalog.all_snapshots[-options.limit :] if options.limit else catalog.all_snapshots
 
     def page() -> Page:
         if listed:
-            yield _snapshot_table(listed, catalogue, with_signers=with_signers, now=now)
-        elif not catalogue.hidden:
-            yield f"no snapshots found for cluster {catalogue.cluster} in {access.shell_url(access.layout.root)}"
+            yield _snapshot_table(listed, catalog, with_signers=with_signers, now=now)
+        elif not catalog.hidden:
+            yield f"no snapshots found for cluster {catalog.cluster} in {access.shell_url(access.layout.root)}"
             if access.target.watch is not None:
                 advice = hint("To check the external backups, run:", ShellCommand("etcd-dr watch"))
-                yield hint_block(invocation.paste.completed(advice), label="")
+                yield hint_block(invocation.hints.complete(advice), label="")
 
-        yield from hidden_page(invocation, catalogue)
-        yield from _explain_cautions(listed, catalogue)
-        yield from draw_covered(invocation, log, catalogue, now=now)
-        for cluster in nearby[:_MOST_ELSEWHERE]:
+        yield from hidden_page(invocation, catalog)
+        yield from _explain_cautions(listed, catalog)
+        yield from _coverage_page(invocation, log, catalog, now=now)
+        for cluster in nearby[:_MAX_NEARBY_CLUSTERS]:
             command = f"etcd-dr snapshot list --store {cluster.shell_url} --cluster {cluster.name}"
             advice = hint(f"Found snapshots of cluster {cluster.name}. To list them, run:", ShellCommand(command))
-            yield hint_block(invocation.paste.completed(advice), label="")
+            yield hint_block(invocation.hints.complete(advice), label="")
         for key in keys:
-            yield hint_block(invocation.paste.completed(hint(f"{key.summary}.", key.next_step)), label="")
-        if catalogue.unsigned or catalogue.vanished:
-            yield from _draw_signatures(invocation, catalogue)
-        yield from _draw_incomplete(catalogue, now=now)
+            yield hint_block(invocation.hints.complete(hint(f"{key.summary}.", key.next_step)), label="")
+        if catalog.unsigned or catalog.vanished:
+            yield from _signature_problems_page(invocation, catalog)
+        yield from _incomplete_entries_page(catalog, now=now)
 
-    if invocation.output is Output.TABLE:
+    if invocation.output is OutputFormat.TABLE:
         draw(invocation.screen, page())
         return
 
-    failure = catalogue.hidden_check_failure
+    failure = catalog.hidden_check_failure
     document = SnapshotListDocument(
-        cluster=catalogue.cluster,
+        cluster=catalog.cluster,
         store=url,
         snapshots=(),  # The snapshots are streamed below to limit memory use.
-        unsigned=tuple(map(SnapshotDocument.of, reversed(catalogue.unsigned))),
-        vanished=tuple(map(VanishedSnapshotDocument.of, reversed(catalogue.vanished))),
-        hidden=tuple(map(HiddenSnapshotDocument.of, reversed(catalogue.hidden))),
+        unsigned=tuple(map(SnapshotDocument.of, reversed(catalog.unsigned))),
+        vanished=tuple(map(VanishedSnapshotDocument.of, reversed(catalog.vanished))),
+        hidden=tuple(map(HiddenSnapshotDocument.of, reversed(catalog.hidden))),
         hidden_check_failure=HiddenCheckFailureDocument.of(failure) if failure is not None else None,
-        unreadable=tuple(map(UnreadableEntryDocument.of, catalogue.unreadable)),
-        uncommitted=tuple(map(UncommittedEntryDocument.of, catalogue.uncommitted)),
-        hidden_warning=hidden_document(invocation, catalogue),
+        unreadable=tuple(map(UnreadableEntryDocument.of, catalog.unreadable)),
+        uncommitted=tuple(map(UncommittedEntryDocument.of, catalog.uncommitted)),
+        hidden_warning=hidden_document(invocation, catalog),
         elsewhere=tuple(NearbyClusterDocument(cluster=cluster.name, store=cluster.url) for cluster in nearby),
         needed_keys=tuple(map(NeededKeyDocument.of, keys)),
-        changes=_coverage_document(log, catalogue, now=now),
+        changes=_coverage_document(log, catalog, now=now),
     )
     snapshots = (
-        ListedSnapshotDocument.with_caution(snapshot, catalogue.cautions.get(snapshot.summary.id)).to_dict()
-        for snapshot in reversed(catalogue.snapshots)
+        ListedSnapshotDocument.with_caution(snapshot, catalog.cautions.get(snapshot.summary.id)).to_dict()
+        for snapshot in reversed(catalog.snapshots)
     )
-    for chunk in long_document_text(invocation.output, document, "snapshots", snapshots):
+    for chunk in document_chunks(invocation.output, document, "snapshots", snapshots):
         invocation.screen.write(chunk)
 
 
-def _snapshot_table(snapshots: Sequence[Snapshot], catalogue: Catalogue, *, with_signers: bool, now: datetime) -> Table:
+def _snapshot_table(snapshots: Sequence[Snapshot], catalog: Catalog, *, with_signers: bool, now: datetime) -> Table:
     rows = (
         (
             snapshot.summary.id,
-            table_age(snapshot.taken_at, now=now),
+            format_table_age(snapshot.taken_at, now=now),
             str(snapshot.summary.revision),
-            size(snapshot.summary.database_bytes),
-            proven_word(snapshot),
-            *([signer_word(snapshot)] if with_signers else []),
-            _marks(snapshot, catalogue),
+            format_size(snapshot.summary.database_bytes),
+            verification_cell(snapshot),
+            *([signer_cell(snapshot)] if with_signers else []),
+            _notes_cell(snapshot, catalog),
         )
         for snapshot in reversed(snapshots)
     )
@@ -169,68 +167,68 @@ def _snapshot_table(snapshots: Sequence[Snapshot], catalogue: Catalogue, *, with
     return table(headings, rows, right=headings[1:4])
 
 
-def _draw_incomplete(catalogue: Catalogue, *, now: datetime) -> Page:
-    for entry in catalogue.unreadable:
+def _incomplete_entries_page(catalog: Catalog, *, now: datetime) -> Page:
+    for entry in catalog.unreadable:
         yield f"unreadable: {entry.name}: {entry.reason}"
-    for upload in catalogue.uncommitted:
-        objects = f"{count(upload.object_count, 'object')}, {size(upload.size_bytes)}"
-        age = table_age(upload.newest_object_at, now=now)
+    for upload in catalog.uncommitted:
+        objects = f"{format_count(upload.object_count, 'object')}, {format_size(upload.size_bytes)}"
+        age = format_table_age(upload.newest_object_at, now=now)
         yield f"incomplete upload: {upload.name}: {objects}, {age} old"
 
 
-def _marks(snapshot: Snapshot, catalogue: Catalogue) -> Cell:
+def _notes_cell(snapshot: Snapshot, catalog: Catalog) -> Cell:
     marks = ["pinned"] if snapshot.is_pinned else []
-    if caution := catalogue.cautions.get(snapshot.summary.id):
+    if caution := catalog.cautions.get(snapshot.summary.id):
         return (", ".join([caution.kind.label, *marks]), "doubtful")
     return ", ".join(marks)
 
 
-def _explain_cautions(listed: Sequence[Snapshot], catalogue: Catalogue) -> Page:
+def _explain_cautions(listed: Sequence[Snapshot], catalog: Catalog) -> Page:
     """Yield the message of the newest caution of each kind in the list."""
-    cautions = (catalogue.cautions.get(snapshot.summary.id) for snapshot in listed)
+    cautions = (catalog.cautions.get(snapshot.summary.id) for snapshot in listed)
     for kind, message in {caution.kind: caution.message for caution in cautions if caution}.items():
         yield f"{kind.label}: {message}"
 
 
-def _draw_signatures(invocation: Run, catalogue: Catalogue) -> Page:
+def _signature_problems_page(invocation: Invocation, catalog: Catalog) -> Page:
     """Yield the catalog's signature problems and the hints to fix them."""
-    problems = [(problem.summary, problem.next_step) for problem in judge_signatures(catalogue)]
-    if catalogue.unsigned and not catalogue.snapshots:
-        problems.append(nobody_vouches(catalogue))
+    problems = [(problem.summary, problem.next_step) for problem in evaluate_signatures(catalog)]
+    if catalog.unsigned and not catalog.snapshots:
+        problems.append(describe_all_unsigned(catalog))
     for summary, next_step in problems:
         yield summary
-        yield hint_block(invocation.paste.completed(next_step), label="  next: ")
+        yield hint_block(invocation.hints.complete(next_step), label="  next: ")
 
 
-def find_needed_keys(access: Place, snapshots: Sequence[Snapshot]) -> tuple[NeededKey, ...]:
+def find_needed_keys(access: ClusterAccess, snapshots: Sequence[Snapshot]) -> tuple[NeededKey, ...]:
     """Return the additional keys that are needed to decrypt the snapshots."""
-    if not any(snapshot.locks for snapshot in snapshots):
+    if not any(snapshot.recipient_sets for snapshot in snapshots):
         return ()
-    if not (access.has_settings and access.target.may_name_keys):
-        return needed_keys(snapshots, KeysAtHand(frozenset(), (), frozenset()))
+    if not (access.has_settings and access.target.has_encryption_keys):
+        return needed_keys(snapshots, AvailableKeys(frozenset(), (), frozenset()))
     # pyrage is needed only if there are keys to read.
     from etcd_dr.adapters.identity_files import known_keys
 
     return needed_keys(snapshots, known_keys(access.target.encryption))
 
 
-def _elsewhere(invocation: Run, access: Place) -> Iterator[_NearbyCluster]:
+def _find_nearby_clusters(invocation: Invocation, access: ClusterAccess) -> Iterator[_NearbyCluster]:
     """Yield the clusters that have snapshots under nearby prefixes, in case the user specified the wrong location."""
     # Imported here, so that listing a directory that has snapshots does not load the configuration models.
     from etcd_dr.config.layers import STORE_VARIABLE
     from etcd_dr.config.stores import DirectorySection, is_directory
     from etcd_dr.wiring import open_store
 
-    section = access.target.need_store()
+    section = access.target.require_store()
     location = invocation.options.store or invocation.environment.get(STORE_VARIABLE, "")
     query = location[location.index("?") :] if section.directory is None and "?" in location else ""
-    for layout in find_elsewhere(access.store, prefix=section.prefix, cluster=access.cluster):
+    for layout in find_nearby_clusters(access.store, prefix=section.prefix, cluster=access.cluster):
         url = f"{access.store.url(layout.root)}{query}"
         yield _NearbyCluster(layout.cluster, url, access.shell_url(layout.root))
     parent = section.directory.path.parent if section.directory is not None else None
     if parent is not None and is_directory(parent / FORMAT_VERSION):
         parent_section = section.model_copy(update={"directory": DirectorySection(path=parent), "prefix": ""})
         with closing(open_store(parent_section, access.context, access.target.trust)) as store:
-            for layout in find_elsewhere(store, prefix="", cluster="", levels=0):
+            for layout in find_nearby_clusters(store, prefix="", cluster="", levels=0):
                 url = store.url(layout.root)
                 yield _NearbyCluster(layout.cluster, url, shlex.quote(url))

@@ -17,13 +17,13 @@ from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 
-from etcd_dr.cli.cluster_access import Place, open_place
-from etcd_dr.cli.output import Cell, Page, facts, hint_block
-from etcd_dr.cli.process import stopped_by_signals, whoami
-from etcd_dr.cli.run import Run
-from etcd_dr.cli.snapshots.fetch import check_file, fetch_file
-from etcd_dr.cli.snapshots.formatting import proof_table, proven_word, size_words
-from etcd_dr.commands import SnapshotSave
+from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Cell, Page, hint_block, key_value_table
+from etcd_dr.cli.process import cancel_on_signals, whoami
+from etcd_dr.cli.snapshots.fetch import fetch_file, reject_special_file
+from etcd_dr.cli.snapshots.formatting import format_snapshot_size, verification_cell, verification_table
+from etcd_dr.commands import SnapshotSaveCommand
 from etcd_dr.config.cluster import CompanionsSection
 from etcd_dr.config.model import CompressionSection, EncryptionSection
 from etcd_dr.config.stores import parse_store_url
@@ -38,7 +38,7 @@ from etcd_dr.documents.snapshot_commands import (
 from etcd_dr.documents.snapshots import SnapshotDocument
 from etcd_dr.domain.snapshots.manifest import SourceFacts
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count, duration, size
+from etcd_dr.domain.text import format_count, format_duration, format_size
 from etcd_dr.errors import FileExists, FileUnreadable, ProofFailed, StoreFull, UsageError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
@@ -46,11 +46,11 @@ from etcd_dr.wiring import layout_of, open_store
 from etcd_dr.wiring.members import with_machine_configs
 from etcd_dr.wiring.toolset import ConfiguredToolset
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import check_can_store
-from etcd_dr.workflows.snapshots.take import SnapshotOrder, SnapshotOutcome, take_snapshot
+from etcd_dr.workflows.snapshots.take import SnapshotOutcome, TakeSnapshotRequest, take_snapshot
 
-_SAID_IN_ANSWER = (
+_EVENTS_SHOWN_IN_RESULT = (
     "snapshot.warning",
     "snapshot.member_refused",
     "snapshot.attempt_failed",
@@ -65,7 +65,7 @@ _SAID_IN_ANSWER = (
 class _SaveDestination:
     """The store that receives the snapshot, and the file to export it to if the user specified one."""
 
-    access: Place
+    access: ClusterAccess
     file: Path | None = None
     overwrite: bool = False
 
@@ -78,21 +78,21 @@ class _SaveDestination:
         return path, path
 
 
-def save(invocation: Run, options: SnapshotSave) -> int:
+def save(invocation: Invocation, options: SnapshotSaveCommand) -> int:
     labels = parse_labels(options.label)
     if options.disaster_copy:
         _save_disaster_copy(invocation, options.file, node=options.endpoint, labels=labels, overwrite=options.overwrite)
         return 0
-    with stopped_by_signals() as cancellation:
-        context = invocation.context(cancellation, said_in_answer=_SAID_IN_ANSWER, is_awaited=False)
-        with _destination(
+    with cancel_on_signals() as cancellation:
+        context = invocation.context(cancellation, suppressed_events=_EVENTS_SHOWN_IN_RESULT, is_awaited=False)
+        with _open_destination(
             invocation, context, options.file, overwrite=options.overwrite, by_members=True
         ) as destination:
             access = destination.access
             target = access.target
             if target.talos is not None:
                 target = with_machine_configs(target, context)
-            request = SnapshotOrder(
+            request = TakeSnapshotRequest(
                 reason="on-demand",
                 taken_by=whoami(),
                 endpoint=options.endpoint or target.snapshot.endpoint,
@@ -101,20 +101,21 @@ def save(invocation: Run, options: SnapshotSave) -> int:
                 platform=target.platform,
             )
             ports = ConfiguredToolset(target, context, access.archive)
-            outcome = take_snapshot(request, ports=ports)
+            outcome = take_snapshot(request, dependencies=ports)
             url, location = destination.finish(outcome.snapshot)
 
     source = outcome.source.observed
     rows: dict[Cell, Cell] = {
         "stored at": location,
         "from": f"{source.label} at {source.endpoint}, {outcome.source.reason}",
-        "took": duration(timedelta(seconds=outcome.duration_seconds)),
+        "took": format_duration(timedelta(seconds=outcome.duration_seconds)),
     }
-    lines = [f"skipped {member.observed.label}: {member.reason}" for member in outcome.choice.refused]
-    invocation.answer(
-        lambda: _save_document(outcome, url), lambda: _page(invocation, outcome.snapshot, rows, lines, outcome.warnings)
+    lines = [f"skipped {member.observed.label}: {member.reason}" for member in outcome.choice.rejected]
+    invocation.print_result(
+        lambda: _save_document(outcome, url),
+        lambda: _result_page(invocation, outcome.snapshot, rows, lines, outcome.warnings),
     )
-    return ProofFailed.exit_status if outcome.failed_proofs else 0
+    return ProofFailed.exit_status if outcome.failed_verifications else 0
 
 
 def _save_document(outcome: SnapshotOutcome, url: str) -> SnapshotSaveDocument:
@@ -134,7 +135,7 @@ def _save_document(outcome: SnapshotOutcome, url: str) -> SnapshotSaveDocument:
     return SnapshotSaveDocument(
         snapshot=SnapshotDocument.of(outcome.snapshot),
         url=url,
-        proofs=tuple(map(VerificationDocument.of, outcome.snapshot.proofs)),
+        proofs=tuple(map(VerificationDocument.of, outcome.snapshot.verifications)),
         warnings=outcome.warnings,
         failed_attempts=failed_attempts,
         phases=phases,
@@ -143,23 +144,23 @@ def _save_document(outcome: SnapshotOutcome, url: str) -> SnapshotSaveDocument:
 
 
 def _save_disaster_copy(
-    invocation: Run, file: Path | None, *, node: str | None, labels: Mapping[str, str], overwrite: bool
+    invocation: Invocation, file: Path | None, *, node: str | None, labels: Mapping[str, str], overwrite: bool
 ) -> None:
     """Store the best database copy from the nodes, and print the result for each node."""
     # Imported here, so that a regular save does not load the decoders for external backups.
-    from etcd_dr.workflows.snapshots.disaster_copy import best_copy
-    from etcd_dr.workflows.watched.import_file import ImportOrder, import_file
+    from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file
+    from etcd_dr.workflows.snapshots.disaster_copy import open_best_copy
 
-    with stopped_by_signals() as cancellation:
+    with cancel_on_signals() as cancellation:
         context = invocation.context(cancellation, is_awaited=False)
-        with _destination(invocation, context, file, overwrite=overwrite) as destination:
+        with _open_destination(invocation, context, file, overwrite=overwrite) as destination:
             access = destination.access
             target = access.target
             ports = ConfiguredToolset(target, context, access.archive)
             check_can_store(ports)
-            catalogue = read_catalogue(access.archive)
-            with best_copy([node] if node else ports.fleet.nodes(), ports=ports) as best:
-                request = ImportOrder(
+            catalog = read_catalog(access.archive)
+            with open_best_copy([node] if node else ports.fleet.nodes(), dependencies=ports) as best:
+                request = ImportRequest(
                     taken_by=whoami(),
                     taken_at=context.clock.now(),
                     platform="talos",
@@ -167,14 +168,14 @@ def _save_disaster_copy(
                     reason="disaster-copy",
                     source=SourceFacts(kind="talos", endpoint=best.chosen.address, platform="talos"),
                 )
-                outcome = import_file(best.path, request, catalogue, ports=ports)
+                outcome = import_file(best.path, request, catalog, dependencies=ports)
             url, location = destination.finish(outcome.snapshot)
 
     document = DisasterCopyDocument(
         snapshot=SnapshotDocument.of(outcome.snapshot),
         url=url,
         is_new=outcome.is_new,
-        proofs=tuple(map(VerificationDocument.of, outcome.snapshot.proofs)),
+        proofs=tuple(map(VerificationDocument.of, outcome.snapshot.verifications)),
         warnings=outcome.warnings,
         copies=tuple(map(DatabaseCopyDocument.of, best.copies)),
     )
@@ -184,42 +185,42 @@ def _save_disaster_copy(
     }
     lines = []
     for copy in best.copies:
-        description = f"revision {copy.status.current_revision}, {size(copy.size_bytes)}" if copy.status else "-"
+        description = f"revision {copy.status.current_revision}, {format_size(copy.size_bytes)}" if copy.status else "-"
         lines.append(f"copy from {copy.address}: {copy.problem or description}")
-    invocation.answer(document, lambda: _page(invocation, outcome.snapshot, rows, lines, outcome.warnings))
+    invocation.print_result(document, lambda: _result_page(invocation, outcome.snapshot, rows, lines, outcome.warnings))
 
 
-def _page(
-    invocation: Run, snapshot: Snapshot, rows: Mapping[Cell, Cell], lines: Sequence[str], warnings: Sequence[str]
+def _result_page(
+    invocation: Invocation, snapshot: Snapshot, rows: Mapping[Cell, Cell], lines: Sequence[str], warnings: Sequence[str]
 ) -> Page:
     database = snapshot.manifest.database
     all_rows: dict[Cell, Cell] = {
         "snapshot": snapshot.summary.id,
         **rows,
-        "revision": f"{database.revision}, {count(database.live_keys, 'live key')}",
-        "size": size_words(snapshot.manifest),
-        "verified": proven_word(snapshot),
+        "revision": f"{database.revision}, {format_count(database.live_keys, 'live key')}",
+        "size": format_snapshot_size(snapshot.manifest),
+        "verified": verification_cell(snapshot),
     }
-    yield [facts(all_rows.items()), proof_table(snapshot.proofs)]
+    yield [key_value_table(all_rows.items()), verification_table(snapshot.verifications)]
     yield from lines
     for warning in warnings:
-        yield hint_block(invocation.paste.completed(warning), label="warning: ")
+        yield hint_block(invocation.hints.complete(warning), label="warning: ")
 
 
 @contextmanager
-def _destination(
-    invocation: Run, context: Context, file: Path | None, *, overwrite: bool, by_members: bool = False
+def _open_destination(
+    invocation: Invocation, context: Context, file: Path | None, *, overwrite: bool, by_members: bool = False
 ) -> Iterator[_SaveDestination]:
     """Open the configured store, or a temporary store if `file` is specified.
 
     Raises UsageError, FileExists or FileUnreadable if the file cannot be written.
     """
     if file is None:
-        invocation.target().need_own_snapshots()
-        with open_place(invocation, context, by_members=by_members) as access:
+        invocation.target().require_own_snapshots()
+        with open_cluster(invocation, context, by_members=by_members) as access:
             yield _SaveDestination(access)
         return
-    destination = _writable(file, overwrite=overwrite)
+    destination = _validate_destination(file, overwrite=overwrite)
     try:
         temporary = tempfile.TemporaryDirectory(prefix=".etcd-dr-save-", dir=destination.parent)
     except OSError as error:
@@ -239,9 +240,9 @@ def _destination(
             compression=CompressionSection(algorithm="none"),
             companions=CompanionsSection(),  # A plain file cannot contain companion files.
         )
-        cluster = target.shown_name
+        cluster = target.effective_name
         with closing(open_store(section, context, None)) as store:
-            access = Place(Archive(store, layout_of(section, cluster), context), lambda: target)
+            access = ClusterAccess(Archive(store, layout_of(section, cluster), context), lambda: target)
             try:
                 yield _SaveDestination(access, destination, overwrite)
             except StoreFull as error:
@@ -252,7 +253,7 @@ def _destination(
                 raise
 
 
-def _writable(file: Path, *, overwrite: bool) -> Path:
+def _validate_destination(file: Path, *, overwrite: bool) -> Path:
     """Validate the destination file and return its absolute path. Raises UsageError or FileExists."""
     if str(file) == "-":
         raise UsageError(
@@ -263,7 +264,7 @@ def _writable(file: Path, *, overwrite: bool) -> Path:
                 ShellCommand("etcd-dr snapshot fetch latest --to -"),
             ),
         )
-    check_file(file)
+    reject_special_file(file)
     destination = file.absolute()
     if destination.is_dir():
         raise UsageError(

@@ -6,32 +6,39 @@ from collections.abc import Sequence
 from dataclasses import replace
 from datetime import datetime
 
-from etcd_dr.cli.cluster_access import Place, open_place
+from etcd_dr.cli.cluster_access import ClusterAccess, open_cluster
+from etcd_dr.cli.invocation import Invocation, confirm
 from etcd_dr.cli.output import Cell, Page, draw, table
-from etcd_dr.cli.process import stopped_by_signals, whoami
-from etcd_dr.cli.run import Run, confirm
-from etcd_dr.cli.snapshots.formatting import signer_word
-from etcd_dr.cli.snapshots.selection import choose
+from etcd_dr.cli.process import cancel_on_signals, whoami
+from etcd_dr.cli.snapshots.formatting import signer_cell
+from etcd_dr.cli.snapshots.selection import resolve_snapshot
 from etcd_dr.cli.snapshots.verify import skipped_verification_documents
-from etcd_dr.commands import SnapshotSign
+from etcd_dr.commands import SnapshotSignCommand
 from etcd_dr.documents.keys import SigningResultDocument, SnapshotSignDocument
 from etcd_dr.documents.records import VerificationDocument
 from etcd_dr.documents.snapshots import SnapshotDocument
-from etcd_dr.domain.clock_skew import table_age
+from etcd_dr.domain.clock_skew import format_table_age
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.signatures import Standing, Vouching
-from etcd_dr.domain.snapshots.catalogue import RemovedSnapshot
+from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
+from etcd_dr.domain.snapshots.catalog import RemovedSnapshot
 from etcd_dr.domain.snapshots.selection import parse_selector
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count, for_count
+from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.errors import ProofFailed, UsageError
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.snapshots.removal import write_line
-from etcd_dr.workflows.snapshots.sign import Examined, check_signer, examine, find_removed, find_unsigned, vouch_for
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.removal import write_removal_record
+from etcd_dr.workflows.snapshots.sign import (
+    SigningCandidate,
+    attest_snapshot,
+    check_for_signing,
+    check_signer,
+    find_removed,
+    find_unsigned,
+)
 
 
-def sign(invocation: Run, options: SnapshotSign) -> int:
+def sign(invocation: Invocation, options: SnapshotSignCommand) -> int:
     if bool(options.snapshots) == options.everything:
         raise UsageError(
             "no snapshots were specified" if not options.everything else "snapshot IDs cannot be combined with --all",
@@ -42,37 +49,37 @@ def sign(invocation: Run, options: SnapshotSign) -> int:
             ),
         )
     with (
-        stopped_by_signals() as cancellation,
-        open_place(
-            invocation, invocation.context(cancellation, said_in_answer=("snapshot.verified", "snapshot.vouched"))
+        cancel_on_signals() as cancellation,
+        open_cluster(
+            invocation, invocation.context(cancellation, suppressed_events=("snapshot.verified", "snapshot.vouched"))
         ) as access,
     ):
         signature = None if options.dry_run else check_signer(access.store.signatures)
-        ports = access.ports.with_identities()
+        ports = access.toolset.with_identities()
         now = access.context.clock.now()
         by = whoami()
-        snapshots, signed_before, removed = _choose(invocation, access, options.snapshots or (), by=by)
-        examined: list[Examined] = []
+        snapshots, signed_before, removed = _select_snapshots(invocation, access, options.snapshots or (), by=by)
+        examined: list[SigningCandidate] = []
         for snapshot in snapshots:
-            examined.append(examine(snapshot, ports=ports))
+            examined.append(check_for_signing(snapshot, dependencies=ports))
             if options.yes and not options.dry_run and not examined[-1].problem:
-                vouch_for(examined[-1], by=by, archive=access.archive)
+                attest_snapshot(examined[-1], by=by, archive=access.archive)
         intact = [result for result in examined if not result.problem]
         if invocation.output.value == "table" and (examined or removed):
-            draw(invocation.screen, _show(examined, removed, now=now))
+            draw(invocation.screen, _review_page(examined, removed, now=now))
         if (intact or removed) and not options.dry_run:
-            confirm(invocation, _question(len(intact), len(removed)), cluster=access.cluster, yes=options.yes)
+            confirm(invocation, _confirmation_text(len(intact), len(removed)), cluster=access.cluster, yes=options.yes)
             if not options.yes:  # With --yes, each snapshot was signed right after it was examined.
                 for result in intact:
-                    vouch_for(result, by=by, archive=access.archive)
+                    attest_snapshot(result, by=by, archive=access.archive)
             for record in removed:
-                write_line(access.archive, record)
+                write_removal_record(access.archive, record)
 
     document = SnapshotSignDocument(
         cluster=access.cluster,
         dry_run=options.dry_run,
         snapshots=tuple(
-            _document(result, None if result.problem or options.dry_run else signature) for result in examined
+            _result_document(result, None if result.problem or options.dry_run else signature) for result in examined
         ),
         signed_before=tuple(str(snapshot.id) for snapshot in signed_before),
         removed=tuple(record.id for record in removed),
@@ -82,88 +89,88 @@ def sign(invocation: Run, options: SnapshotSign) -> int:
         for snapshot in signed_before:
             yield (
                 f"{snapshot.id} is already signed"
-                + (f" by {snapshot.vouching.signer}" if snapshot.vouching.signer else "")
+                + (f" by {snapshot.signature.signer}" if snapshot.signature.signer else "")
             )
-        yield _summary(len(intact), len(examined) - len(intact), len(removed), dry_run=options.dry_run)
+        yield _format_summary(len(intact), len(examined) - len(intact), len(removed), dry_run=options.dry_run)
 
-    invocation.answer(document, page)
+    invocation.print_result(document, page)
     return ProofFailed.exit_status if len(intact) < len(examined) else 0
 
 
-def _question(intact: int, removed: int) -> str:
+def _confirmation_text(intact: int, removed: int) -> str:
     sentences = []
     if intact:
-        sentences.append(f"{count(intact, 'snapshot')} will be signed and then trusted for recovery")
+        sentences.append(f"{format_count(intact, 'snapshot')} will be signed and then trusted for recovery")
     if removed:
-        sentences.append(f"{count(removed, 'missing snapshot')} will be recorded as intentionally removed")
+        sentences.append(f"{format_count(removed, 'missing snapshot')} will be recorded as intentionally removed")
     return ". ".join(sentences)
 
 
-def _choose(
-    invocation: Run, access: Place, ids: Sequence[str], *, by: str
+def _select_snapshots(
+    invocation: Invocation, access: ClusterAccess, ids: Sequence[str], *, by: str
 ) -> tuple[Sequence[Snapshot], Sequence[Snapshot], Sequence[RemovedSnapshot]]:
     """Return the snapshots to examine, the already signed snapshots, and the removal records to write."""
     archive = access.archive
-    catalogue = read_catalogue(archive)
+    catalog = read_catalog(archive)
     if not ids:
-        return find_unsigned(archive, catalogue), (), find_removed(archive, catalogue, by=by)
+        return find_unsigned(archive, catalog), (), find_removed(archive, catalog, by=by)
 
     selected: dict[SnapshotId, Snapshot] = {}
     for text in ids:
-        snapshot = choose(invocation, catalogue, parse_selector(text), uses_content=False)
+        snapshot = resolve_snapshot(invocation, catalog, parse_selector(text), uses_content=False)
         selected[snapshot.id] = snapshot
-    unsigned = [snapshot for snapshot in selected.values() if snapshot.vouching.standing is not Standing.SIGNED]
-    signed = [snapshot for snapshot in selected.values() if snapshot.vouching.standing is Standing.SIGNED]
+    unsigned = [snapshot for snapshot in selected.values() if snapshot.signature.status is not SignatureStatus.SIGNED]
+    signed = [snapshot for snapshot in selected.values() if snapshot.signature.status is SignatureStatus.SIGNED]
     return unsigned, signed, ()
 
 
-def _document(examined: Examined, signature: Vouching | None) -> SigningResultDocument:
+def _result_document(examined: SigningCandidate, signature: SignatureCheck | None) -> SigningResultDocument:
     """Return the JSON result for one snapshot. `signature` is None if the command did not sign the snapshot."""
     outcome = examined.outcome
     return SigningResultDocument(
-        snapshot=SnapshotDocument.of(replace(examined.snapshot, vouching=signature or examined.snapshot.vouching)),
+        snapshot=SnapshotDocument.of(replace(examined.snapshot, signature=signature or examined.snapshot.signature)),
         is_signed=signature is not None,
         problem=examined.problem or None,
-        proofs=tuple(map(VerificationDocument.of, outcome.proofs)) if outcome is not None else (),
+        proofs=tuple(map(VerificationDocument.of, outcome.verifications)) if outcome is not None else (),
         not_made=skipped_verification_documents(outcome) if outcome is not None else (),
     )
 
 
-def _show(examined: Sequence[Examined], removed: Sequence[RemovedSnapshot], *, now: datetime) -> Page:
+def _review_page(examined: Sequence[SigningCandidate], removed: Sequence[RemovedSnapshot], *, now: datetime) -> Page:
     """Yield the snapshots for the user to review. Each reason for a skipped verification is printed only once."""
-    rows = [_row(result, table_age(result.snapshot.taken_at, now=now)) for result in examined]
-    rows += [(record.id, table_age(record.taken_at, now=now), "", "", "", "", "missing") for record in removed]
+    rows = [_review_row(result, format_table_age(result.snapshot.taken_at, now=now)) for result in examined]
+    rows += [(record.id, format_table_age(record.taken_at, now=now), "", "", "", "", "missing") for record in removed]
     headings = ("ID", "AGE", "REVISION", "KEYS", "TAKEN BY", "SIGNED BY", "RESULT")
     yield table(headings, rows, right=headings[1:4])
-    for reason in dict.fromkeys(filter(None, map(_why_closed, examined))):
+    for reason in dict.fromkeys(filter(None, map(_skip_reason, examined))):
         yield f"snapshot content was not verified: {reason}"
 
 
-def _why_closed(examined: Examined) -> str:
+def _skip_reason(examined: SigningCandidate) -> str:
     """Return why the snapshot's content was not verified, or an empty string if no check was skipped."""
     outcome = examined.outcome
-    return outcome.not_made[0].reason if outcome is not None and outcome.not_made else ""
+    return outcome.skipped[0].reason if outcome is not None and outcome.skipped else ""
 
 
-def _row(examined: Examined, age: str) -> tuple[Cell, ...]:
+def _review_row(examined: SigningCandidate, age: str) -> tuple[Cell, ...]:
     manifest = examined.snapshot.manifest
-    result = ("checksum only", "doubtful") if _why_closed(examined) else ("intact", "good")
+    result = ("checksum only", "doubtful") if _skip_reason(examined) else ("intact", "good")
     if examined.problem:
         result = (f"DAMAGED: {examined.problem}", "bad")
-    signer = signer_word(examined.snapshot)
+    signer = signer_cell(examined.snapshot)
     return manifest.id, age, manifest.database.revision, manifest.database.live_keys, manifest.taken_by, signer, result
 
 
-def _summary(intact: int, damaged: int, removed: int, *, dry_run: bool) -> str:
+def _format_summary(intact: int, damaged: int, removed: int, *, dry_run: bool) -> str:
     if not intact and not damaged and not removed:
         return "nothing to sign"
 
     def verb(number: int) -> str:
-        return "would be" if dry_run else for_count(number, "was", "were")
+        return "would be" if dry_run else singular_or_plural(number, "was", "were")
 
-    parts = [f"{count(intact, 'snapshot')} {verb(intact)} signed"]
+    parts = [f"{format_count(intact, 'snapshot')} {verb(intact)} signed"]
     if damaged:
         parts.append(f"{damaged} not signed because verification failed")
     if removed:
-        parts.append(f"{count(removed, 'missing snapshot')} {verb(removed)} recorded as removed")
+        parts.append(f"{format_count(removed, 'missing snapshot')} {verb(removed)} recorded as removed")
     return ", ".join(parts)

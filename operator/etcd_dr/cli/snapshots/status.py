@@ -12,19 +12,26 @@ from pathlib import Path
 from stat import S_ISREG
 
 from etcd_dr.boltdb import examine, padded_end
-from etcd_dr.cli.output import Page, Word, facts, hint_block, table
-from etcd_dr.cli.run import Run
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import Page, StyledText, hint_block, key_value_table, table
 from etcd_dr.cli.snapshots.usage import usage_page
-from etcd_dr.commands import Meant, SnapshotStatus
+from etcd_dr.commands import RestorePointOptions, SnapshotStatusCommand
 from etcd_dr.documents.file_status import file_status_document
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.database import DatabaseStatus, Examination
-from etcd_dr.domain.text import count, size
-from etcd_dr.domain.watched.file_kind import HEAD_BYTES, TAIL_BYTES, FileFormat, FileKind, InspectedFile, recognise
+from etcd_dr.domain.external_backups.file_kind import (
+    HEAD_BYTES,
+    TAIL_BYTES,
+    FileFormat,
+    FileKind,
+    InspectedFile,
+    detect_file_kind,
+)
+from etcd_dr.domain.text import format_count, format_size
 from etcd_dr.errors import EtcdDrError, SnapshotDamaged, UsageError
 
 
-def status(invocation: Run, options: SnapshotStatus) -> int:
+def status(invocation: Invocation, options: SnapshotStatusCommand) -> int:
     if options.file is None and (options.at, options.revision) == (None, None):
         raise UsageError(
             "missing argument 'FILE'",
@@ -37,22 +44,24 @@ def status(invocation: Run, options: SnapshotStatus) -> int:
             next_step="Specify either a file, or a time or revision.",
         )
     inspected = None
-    if options.file is not None and not options.full and invocation.options.said().keys() <= {"output", "quiet"}:
+    if options.file is not None and not options.full and invocation.options.specified().keys() <= {"output", "quiet"}:
         inspected = _examine_plain(options.file)
     if inspected is None:
         # Imported here to keep pydantic out of the fast path.
-        from etcd_dr.cli.snapshots.inspection import examine_file, examine_moment
+        from etcd_dr.cli.snapshots.inspection import examine_file, examine_selected_restore_point
 
         if options.file is not None:
             inspected = examine_file(invocation, options.file, full=options.full)
         else:
-            inspected = examine_moment(invocation, Meant(at=options.at, revision=options.revision), full=options.full)
-    answer(invocation, inspected)
+            inspected = examine_selected_restore_point(
+                invocation, RestorePointOptions(at=options.at, revision=options.revision), full=options.full
+            )
+    print_file_status(invocation, inspected)
     return 0 if inspected.examination.is_intact else SnapshotDamaged.exit_status
 
 
-def answer(invocation: Run, inspected: InspectedFile) -> None:
-    invocation.answer(lambda: file_status_document(inspected), lambda: status_page(inspected))
+def print_file_status(invocation: Invocation, inspected: InspectedFile) -> None:
+    invocation.print_result(lambda: file_status_document(inspected), lambda: status_page(inspected))
 
 
 def _examine_plain(path: Path) -> InspectedFile | None:
@@ -60,7 +69,7 @@ def _examine_plain(path: Path) -> InspectedFile | None:
 
     Returns None if the file has another format or cannot be inspected. The regular path then reports any error.
     """
-    kind = plain_database(path)
+    kind = detect_plain_database(path)
     if kind is None:
         return None
     try:
@@ -70,7 +79,7 @@ def _examine_plain(path: Path) -> InspectedFile | None:
     return InspectedFile(path, kind, (), examination.file_size_bytes, examination)
 
 
-def plain_database(path: Path) -> FileKind | None:
+def detect_plain_database(path: Path) -> FileKind | None:
     """Return the file's kind if it is a database without compression, encryption or padding. Otherwise, return None."""
     try:
         fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)  # Opening a FIFO must not block.
@@ -86,7 +95,7 @@ def plain_database(path: Path) -> FileKind | None:
         return None
     finally:
         os.close(fd)
-    kind = recognise(head=head, tail=tail, size_bytes=file_stat.st_size)
+    kind = detect_file_kind(head=head, tail=tail, size_bytes=file_stat.st_size)
     if kind.format not in (FileFormat.SNAPSHOT, FileFormat.DATABASE):
         return None
     return kind if padded_end(path) is None else None
@@ -95,7 +104,7 @@ def plain_database(path: Path) -> FileKind | None:
 def status_page(inspected: InspectedFile) -> Page:
     """Yield the human-readable report for an inspected file."""
     examination = inspected.examination
-    yield facts(_facts(inspected))
+    yield key_value_table(_file_rows(inspected))
     for warning in inspected.warnings:
         yield ""
         yield f"warning: {warning.summary}", "doubtful"
@@ -110,40 +119,43 @@ def status_page(inspected: InspectedFile) -> Page:
             (
                 (damage.severity.value, "bad" if damage.is_error else "doubtful"),
                 damage.code,
-                damage.where,
+                damage.location,
                 damage.detail,
             )
             for damage in examination.findings
         )
         yield ["", table(("SEVERITY", "CODE", "LOCATION", "DETAIL"), rows)]
     if examination.suppressed_finding_count:
-        yield f"and {count(examination.suppressed_finding_count, 'more finding')}"
+        yield f"and {format_count(examination.suppressed_finding_count, 'more finding')}"
 
 
-def _facts(inspected: InspectedFile) -> Iterator[tuple[str, str | Word]]:
+def _file_rows(inspected: InspectedFile) -> Iterator[tuple[str, str | StyledText]]:
     yield "file", str(inspected.path)
     yield "type", inspected.kind.description
     if inspected.layers:
         yield "encoding", ", ".join(inspected.layers)
     if inspected.examination.status is not None:
-        yield from _status_facts(inspected.examination.status)
+        yield from _database_rows(inspected.examination.status)
     yield "verdict", _verdict(inspected.examination)
 
 
-def _status_facts(status: DatabaseStatus) -> Iterator[tuple[str, str | Word]]:
+def _database_rows(status: DatabaseStatus) -> Iterator[tuple[str, str | StyledText]]:
     live = "" if status.live_key_count is None else f", {status.live_key_count} live (as reported by etcdutl 3.6)"
     yield "hash", f"{status.status_hash:x}"
     yield "revision", str(status.revision)
-    yield "total keys", f"{count(status.record_count, 'record')} (as reported by etcdutl 3.5){live}"
-    yield "total size", size(status.total_size_bytes)
+    yield "total keys", f"{format_count(status.record_count, 'record')} (as reported by etcdutl 3.5){live}"
+    yield "total size", format_size(status.total_size_bytes)
     yield "compacted at", "never" if status.compact_revision < 0 else str(status.compact_revision)
     if status.hash_kv is not None:
         yield "HashKV", f"{status.hash_kv.hash} at revision {status.hash_kv.revision}"
     for member in status.members:
         learner = ", learner" if member.is_learner else ""
-        yield "member", f"{member.name or 'not started'} {id_text(member.id)}{learner} {' '.join(member.peer_urls)}"
+        yield (
+            "member",
+            f"{member.name or 'not started'} {format_etcd_id(member.id)}{learner} {' '.join(member.peer_urls)}",
+        )
     for alarm in status.alarms:
-        message = f"{alarm.kind} on member {id_text(alarm.member_id)} (stays active after a restore)"
+        message = f"{alarm.kind} on member {format_etcd_id(alarm.member_id)} (stays active after a restore)"
         yield "alarm", (message, "doubtful")
     yield "auth", "enabled" if status.auth_enabled else "disabled"
     storage = status.storage_version or "3.5 or older"
@@ -151,10 +163,10 @@ def _status_facts(status: DatabaseStatus) -> Iterator[tuple[str, str | Word]]:
     yield "leases", str(status.lease_count)
 
 
-def _verdict(examination: Examination) -> str | Word:
+def _verdict(examination: Examination) -> str | StyledText:
     if not examination.is_intact:
         finding_count = len(examination.errors) + examination.suppressed_finding_count
-        return (f"DAMAGED: {count(finding_count, 'finding')}", "bad")
+        return (f"DAMAGED: {format_count(finding_count, 'finding')}", "bad")
     trailer = {True: "valid", False: "INVALID", None: "not checked (use --full)"}[examination.trailer.matches]
     message = (
         f"checksum {trailer}"

@@ -7,24 +7,24 @@ from __future__ import annotations
 
 from datetime import datetime
 
-from etcd_dr.cli.cluster_access import open_place
+from etcd_dr.cli.cluster_access import open_cluster
+from etcd_dr.cli.invocation import Invocation
 from etcd_dr.cli.output import Page, hint_block, table
-from etcd_dr.cli.process import stopped_by_signals
-from etcd_dr.cli.run import Run
-from etcd_dr.commands import SnapshotUndelete
+from etcd_dr.cli.process import cancel_on_signals
+from etcd_dr.commands import SnapshotUndeleteCommand
 from etcd_dr.documents.retention import SnapshotUndeleteDocument
 from etcd_dr.documents.snapshots import HiddenSnapshotDocument
-from etcd_dr.domain.clock_skew import table_age
+from etcd_dr.domain.clock_skew import format_table_age
 from etcd_dr.domain.retention.undelete import UndeletePlan
-from etcd_dr.domain.text import count, moment
+from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.snapshots.undelete import prepare_undelete, undelete
 
 
-def undelete_snapshots(invocation: Run, options: SnapshotUndelete) -> None:
+def undelete_snapshots(invocation: Invocation, options: SnapshotUndeleteCommand) -> None:
     with (
-        stopped_by_signals() as cancellation,
-        open_place(invocation, invocation.context(cancellation, with_events=False)) as access,
+        cancel_on_signals() as cancellation,
+        open_cluster(invocation, invocation.context(cancellation, with_events=False)) as access,
     ):
         plan = prepare_undelete(access.archive)
         if plan is not None and plan.objects and not options.dry_run:
@@ -47,26 +47,26 @@ def undelete_snapshots(invocation: Run, options: SnapshotUndelete) -> None:
         snapshots=tuple(map(HiddenSnapshotDocument.of, reversed(plan.snapshots))) if plan else (),
         objects=sorted(hidden.key for hidden in plan.objects) if plan else [],
     )
-    invocation.answer(document, page)
+    invocation.print_result(document, page)
 
 
-def _plan_page(invocation: Run, plan: UndeletePlan, *, now: datetime, dry_run: bool) -> Page:
+def _plan_page(invocation: Invocation, plan: UndeletePlan, *, now: datetime, dry_run: bool) -> Page:
     if plan.snapshots:
         rows = (
-            (snapshot.snapshot_id, table_age(snapshot.taken_at, now=now), moment(snapshot.hidden_at))
+            (snapshot.snapshot_id, format_table_age(snapshot.taken_at, now=now), format_timestamp(snapshot.hidden_at))
             for snapshot in reversed(plan.snapshots)
         )
         yield table(("ID", "AGE", "DELETED AT"), rows, right=("AGE",))
     totals = (
-        f"{count(len(plan.snapshots), 'snapshot')} ({count(len(plan.snapshot_objects), 'object')}), "
-        f"{count(len(plan.segments), 'change log segment')} and {count(len(plan.records), 'other record')}"
+        f"{format_count(len(plan.snapshots), 'snapshot')} ({format_count(len(plan.snapshot_objects), 'object')}), "
+        f"{format_count(len(plan.segments), 'change log segment')} and {format_count(len(plan.records), 'other record')}"
     )
     if dry_run:
         yield f"dry run: would restore {totals}"
         return
     yield f"restored {totals}"
     yield hint_block(
-        invocation.paste.completed(
+        invocation.hints.complete(
             hint(
                 "Find out who deleted the objects, and revoke those credentials. Then verify the snapshots:",
                 ShellCommand("etcd-dr snapshot verify --all"),

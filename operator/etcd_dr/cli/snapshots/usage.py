@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 from etcd_dr.cli.output import Cell, Page, table
-from etcd_dr.domain.text import size
+from etcd_dr.domain.text import format_size
 from etcd_dr.domain.usage import UsageTable
 
-_FIGURES = ("KEYS", "BYTES", "OLD REVISIONS", "OLD BYTES")
+_NUMERIC_HEADINGS = ("KEYS", "BYTES", "OLD REVISIONS", "OLD BYTES")
 
 
 def usage_page(usage: UsageTable) -> Page:
     """Yield the usage table and a summary of the space that maintenance would reclaim."""
     rows: list[tuple[Cell, ...]] = [
-        (*usage.names(row), row.keys, size(row.bytes), row.old_revisions, size(row.old_bytes))
+        (*usage.names(row), row.keys, format_size(row.bytes), row.old_revisions, format_size(row.old_bytes))
         for row in (*usage.rows, usage.total)
     ]
-    yield table((*map(str.upper, usage.headings), *_FIGURES), rows, right=_FIGURES)
+    yield table((*map(str.upper, usage.headings), *_NUMERIC_HEADINGS), rows, right=_NUMERIC_HEADINGS)
     yield usage.summary

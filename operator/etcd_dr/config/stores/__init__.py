@@ -20,24 +20,24 @@ from urllib.parse import quote
 
 from pydantic import Field, ValidationError, model_validator
 
-from etcd_dr.config.fields import STRAY, KindSection, Prefix, Section, complaints
-from etcd_dr.config.stores.directory import DirectorySection, exists, is_directory, named_directory
+from etcd_dr.config.fields import STRAY_CHARACTERS, Prefix, Section, StoreTypeSection, format_field_errors
+from etcd_dr.config.stores.directory import DirectorySection, exists, expand_path, is_directory
 from etcd_dr.config.stores.s3 import S3Section
 from etcd_dr.domain.layout import FORMAT_VERSION, is_cluster_name
 
 __all__ = [
-    "SAID",
+    "COMMAND_LINE_STORE_NAME",
     "DirectorySection",
+    "ResolvedStore",
     "S3Section",
-    "SaidStore",
     "StoreSection",
     "is_directory",
     "parse_store_url",
-    "read_store",
+    "resolve_store",
 ]
 
 
-SAID = "command-line"
+COMMAND_LINE_STORE_NAME = "command-line"
 """The name of a store that is specified by a path or URL instead of in the configuration file."""
 _SCHEME = re.compile(r"([A-Za-z][A-Za-z0-9+.-]*):")
 _BUCKET = re.compile(r"[a-z0-9][a-z0-9.-]{1,61}[a-z0-9](/.*)?")
@@ -65,13 +65,13 @@ class StoreSection(Section):
         return next(kind for kind in self.kinds() if getattr(self, kind) is not None)
 
     @property
-    def settings(self) -> KindSection:
+    def settings(self) -> StoreTypeSection:
         """The settings that are specific to the store type."""
-        settings: KindSection = getattr(self, self.kind)
+        settings: StoreTypeSection = getattr(self, self.kind)
         return settings
 
     @model_validator(mode="after")
-    def _one(self) -> Self:
+    def _require_one_type(self) -> Self:
         if sum(getattr(self, kind) is not None for kind in self.kinds()) != 1:
             raise ValueError(f"specify exactly one of {' and '.join(self.kinds())}")
         return self
@@ -82,26 +82,26 @@ class StoreSection(Section):
 
         The prefix is not corrected automatically, because that would switch to a different, empty location.
         """
-        if self.name == SAID or self.prefix == (stripped := self.prefix.strip(STRAY)):
+        if self.name == COMMAND_LINE_STORE_NAME or self.prefix == (stripped := self.prefix.strip(STRAY_CHARACTERS)):
             return ""
         return (
             f"the prefix of store {self.name} starts or ends with a space, a quotation mark or a line break, which "
             f"is included in the snapshot paths. If the store has no snapshots yet, change the prefix to {stripped!r}."
         )
 
-    def pasteable(self, url: str) -> str:
+    def url_with_settings(self, url: str) -> str:
         """Add the store's settings to one of its URLs, so that the result can be passed to `--store`.
 
         A store that was specified by URL keeps all its parameters. A configured store adds only the settings that are
         needed to reach it.
         """
-        return self.settings.pasteable(url, is_said=self.name == SAID)
+        return self.settings.url_with_settings(url, include_all=self.name == COMMAND_LINE_STORE_NAME)
 
-    def answering_within(self, limit: timedelta) -> Self:
+    def with_max_timeout(self, limit: timedelta) -> Self:
         """Return a copy whose timeout for listings and small objects is at most `limit`."""
-        return self.model_copy(update={self.kind: self.settings.answering_within(limit)})
+        return self.model_copy(update={self.kind: self.settings.with_max_timeout(limit)})
 
-    def around(self) -> tuple[StoreSection, str] | None:
+    def split_cluster_folder(self) -> tuple[StoreSection, str] | None:
         """Return the parent store and the cluster name if this location looks like a cluster's folder, or None.
 
         Commands print URLs such as `s3://bucket/prefix/v1/prod/`, optionally followed by `snapshots/...`. This method
@@ -121,17 +121,17 @@ class StoreSection(Section):
         return None
 
 
-def _section_of(kind: str) -> type[KindSection]:
-    section_type: type[KindSection] = get_args(StoreSection.model_fields[kind].annotation)[0]
+def _section_type(kind: str) -> type[StoreTypeSection]:
+    section_type: type[StoreTypeSection] = get_args(StoreSection.model_fields[kind].annotation)[0]
     return section_type
 
 
-KINDS = tuple(map(_section_of, sorted(StoreSection.kinds())))
+STORE_TYPES = tuple(map(_section_type, sorted(StoreSection.kinds())))
 """The settings class of each store type, in the order in which error messages list them."""
 
 
 @dataclass(frozen=True, slots=True)
-class SaidStore:
+class ResolvedStore:
     """The result of parsing a store argument.
 
     If `ambiguity` is set, the store must not be opened, and `next_step` explains how to correct the argument.
@@ -143,117 +143,125 @@ class SaidStore:
 
     This is ignored if the location contains clusters itself.
     """
-    doubt: str = ""
+    ambiguity: str = ""
     next_step: str = ""
     note: str = ""
     """A note for the user about how the argument was interpreted."""
 
 
-def read_store(text: str, *, known: Sequence[StoreSection] = ()) -> SaidStore:
+def resolve_store(text: str, *, configured_stores: Sequence[StoreSection] = ()) -> ResolvedStore:
     """Resolve a directory path, a URL or the name of a configured store.
 
     This checks local directories but makes no network requests. Raises ValueError if the text is invalid.
     """
-    location = text.strip(STRAY)
+    location = text.strip(STRAY_CHARACTERS)
     if not location or "\0" in text:
         raise ValueError("the store name or URL is empty or invalid")
     scheme = _SCHEME.match(location)
     if scheme is None or (is_directory(location) and scheme[1].lower() != "s3"):
-        return _read_path(text, location, known=known)
+        return _resolve_path(text, location, configured_stores=configured_stores)
     kind = scheme[1].lower()
     rest = location[scheme.end() :]
-    section_type = next((candidate for candidate in KINDS if candidate.url_example.startswith(f"{kind}://")), None)
+    section_type = next(
+        (candidate for candidate in STORE_TYPES if candidate.url_example.startswith(f"{kind}://")), None
+    )
     if section_type is not None and (kind == "file" or rest.startswith("//")):
         url = f"{kind}:{rest}"
-        section = _with_settings(_section(section_type.parse_url(url)), known=known)
+        section = _inherit_settings(_validate_section(section_type.parse_url(url)), configured_stores=configured_stores)
         if section.directory is not None:
-            return SaidStore(section, folder_of=_folder_of(section, is_url=True))
-        return SaidStore(section, folder_of=section.around(), note=_left_out(text, url) or _not_filled_in(location))
-    if suggestion := next(filter(None, (candidate.respelled(kind, rest) for candidate in KINDS)), ""):
+            return ResolvedStore(section, folder_of=_find_parent_store(section, is_url=True))
+        return ResolvedStore(
+            section,
+            folder_of=section.split_cluster_folder(),
+            note=_stripped_suffix_note(text, url) or _unexpanded_variable_note(location),
+        )
+    if suggestion := next(filter(None, (candidate.suggest_url(kind, rest) for candidate in STORE_TYPES)), ""):
         directory = f", or ./{location} if you meant the local directory" if is_directory(location) else ""
         raise ValueError(f"unsupported bucket URL format; use {suggestion}{directory}")
     raise ValueError(
         f"unsupported store type {scheme[1][:20]!r}; use a directory path, "
-        f"{' or '.join(candidate.url_example for candidate in KINDS)}"
+        f"{' or '.join(candidate.url_example for candidate in STORE_TYPES)}"
     )
 
 
 def parse_store_url(text: str) -> StoreSection:
     """Return the store for a path or URL, or raise ValueError if the text is invalid or ambiguous."""
-    resolved = read_store(text)
-    if resolved.doubt:
-        raise ValueError(resolved.doubt)
+    resolved = resolve_store(text)
+    if resolved.ambiguity:
+        raise ValueError(resolved.ambiguity)
     return resolved.section
 
 
-def _section(fields: dict[str, object]) -> StoreSection:
+def _validate_section(fields: dict[str, object]) -> StoreSection:
     try:
-        return StoreSection.model_validate({"name": SAID, **fields})
+        return StoreSection.model_validate({"name": COMMAND_LINE_STORE_NAME, **fields})
     except ValidationError as error:
-        raise ValueError("; ".join(complaints(error))) from error
+        raise ValueError("; ".join(format_field_errors(error))) from error
 
 
-def _directory(path: Path) -> StoreSection:
+def _directory_store(path: Path) -> StoreSection:
     """Return the settings for a directory store. Validation is unnecessary and would build every store's schema."""
-    return StoreSection.model_construct(name=SAID, directory=DirectorySection.model_construct(path=path))
+    return StoreSection.model_construct(
+        name=COMMAND_LINE_STORE_NAME, directory=DirectorySection.model_construct(path=path)
+    )
 
 
-def _read_path(text: str, location: str, *, known: Sequence[StoreSection]) -> SaidStore:
+def _resolve_path(text: str, location: str, *, configured_stores: Sequence[StoreSection]) -> ResolvedStore:
     """Resolve an argument without a URL scheme to a directory or a configured store."""
     if text != location and is_directory(text):
         both_exist = is_directory(location)
-        return SaidStore(
-            _directory(named_directory(text)),
-            doubt=f"the store is ambiguous: both directories {text!r} and {location!r} exist" if both_exist else "",
+        return ResolvedStore(
+            _directory_store(expand_path(text)),
+            ambiguity=f"the store is ambiguous: both directories {text!r} and {location!r} exist" if both_exist else "",
             next_step=f"To use {location!r}, remove the surrounding spaces or quotation marks. To use {text!r}, rename "
             "it first.",
         )
-    section = _directory(named_directory(location))
+    section = _directory_store(expand_path(location))
     if location.startswith(("/", "~", "./", "../")) or location in (".", ".."):
-        return SaidStore(section, folder_of=_folder_of(section))
-    named = next((store for store in known if store.name == location), None)
+        return ResolvedStore(section, folder_of=_find_parent_store(section))
+    named = next((store for store in configured_stores if store.name == location), None)
     if named is not None:
-        return _read_name(location, section, named)
-    if not exists(location) and (note := _not_filled_in(location)):
-        return SaidStore(
-            section, doubt=note, next_step="Replace the variable with its value, or let the shell expand it."
+        return _resolve_name(location, section, named)
+    if not exists(location) and (note := _unexpanded_variable_note(location)):
+        return ResolvedStore(
+            section, ambiguity=note, next_step="Replace the variable with its value, or let the shell expand it."
         )
     if exists(location) or not _BUCKET.fullmatch(location):
-        return SaidStore(section, folder_of=_folder_of(section))
-    return SaidStore(
+        return ResolvedStore(section, folder_of=_find_parent_store(section))
+    return ResolvedStore(
         section,
-        doubt=f"the store is ambiguous: the directory ./{location} does not exist, and the name could also refer to "
+        ambiguity=f"the store is ambiguous: the directory ./{location} does not exist, and the name could also refer to "
         f"the bucket s3://{location}",
         next_step=f"To use the bucket, specify s3://{location}. To use the directory, create it and specify "
         f"./{location}.",
     )
 
 
-def _read_name(location: str, directory: StoreSection, named: StoreSection) -> SaidStore:
+def _resolve_name(location: str, directory: StoreSection, named: StoreSection) -> ResolvedStore:
     """Choose between a configured store and a local directory that has the same name."""
     local = f"the directory ./{location}"
     configured = f"the configured store {location}"
     if not is_directory(location) or named.directory == directory.directory:
-        return SaidStore(named)
+        return ResolvedStore(named)
     if is_directory(Path(location) / FORMAT_VERSION):  # Keep using a directory that already contains snapshots.
-        return SaidStore(
+        return ResolvedStore(
             directory, note=f"using {local} instead of {configured} because the directory contains snapshots"
         )
-    return SaidStore(
+    return ResolvedStore(
         directory,
-        doubt=f"the store is ambiguous: it could be {local} or {configured}",
+        ambiguity=f"the store is ambiguous: it could be {local} or {configured}",
         next_step=f"To use the directory, specify ./{location}. To use the configured store, rename the directory, or "
         "omit the store name if the cluster already uses that store.",
     )
 
 
-def _folder_of(section: StoreSection, *, is_url: bool = False) -> tuple[StoreSection, str] | None:
+def _find_parent_store(section: StoreSection, *, is_url: bool = False) -> tuple[StoreSection, str] | None:
     """Return the parent store and the cluster name if a directory is in a cluster's folder, or None.
 
     A missing folder matches only if it was specified as a URL, which is the form that etcd-dr prints. A missing plain
     path could be a failed mount.
     """
-    outer = section.around()
+    outer = section.split_cluster_folder()
     if outer is None:
         return None
     parent_store, cluster = outer
@@ -266,16 +274,16 @@ def _folder_of(section: StoreSection, *, is_url: bool = False) -> tuple[StoreSec
     return outer if is_cluster_folder and not is_directory(path / FORMAT_VERSION) else None
 
 
-def _with_settings(section: StoreSection, *, known: Sequence[StoreSection]) -> StoreSection:
+def _inherit_settings(section: StoreSection, *, configured_stores: Sequence[StoreSection]) -> StoreSection:
     """Inherit the settings of a configured store if the section refers to a cluster's folder in that store.
 
     The URLs that etcd-dr prints for such folders contain only the location, without settings such as credentials.
     """
-    if (outer := section.around()) is None:
+    if (outer := section.split_cluster_folder()) is None:
         return section
     parent = getattr(outer[0], section.kind)
     specified = getattr(section, section.kind)
-    for store in known:
+    for store in configured_stores:
         configured = getattr(store, section.kind)
         if configured is None or store.prefix != outer[0].prefix:
             continue
@@ -287,12 +295,12 @@ def _with_settings(section: StoreSection, *, known: Sequence[StoreSection]) -> S
     return section
 
 
-def _left_out(text: str, url: str) -> str:
+def _stripped_suffix_note(text: str, url: str) -> str:
     """Return a note if stray characters were stripped from the end of a URL.
 
     Older releases treated these characters as part of the prefix, so snapshots may be stored under that prefix.
     """
-    ending = "".join(text[len(text.rstrip(STRAY)) :].splitlines()).replace("\t", "")
+    ending = "".join(text[len(text.rstrip(STRAY_CHARACTERS)) :].splitlines()).replace("\t", "")
     if not ending or "?" in url:
         return ""
     return (
@@ -301,7 +309,7 @@ def _left_out(text: str, url: str) -> str:
     )
 
 
-def _not_filled_in(location: str) -> str:
+def _unexpanded_variable_note(location: str) -> str:
     """Return a note if the location contains an unexpanded shell variable, or else an empty string."""
     match = _VARIABLE.search(location)
     return f"the variable {match[0]} was not expanded and is treated as literal text" if match else ""

@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import ClassVar
 from urllib.parse import unquote
 
-from etcd_dr.config.fields import FilePath, KindSection
+from etcd_dr.config.fields import FilePath, StoreTypeSection
 
 
-class DirectorySection(KindSection):
+class DirectorySection(StoreTypeSection):
     """A local directory or a mounted share. The directory must exist, so that a missing mount is not mistaken for an
     empty store."""
 
@@ -31,13 +31,13 @@ class DirectorySection(KindSection):
         """
         rest = text.partition(":")[2].removeprefix("//").removeprefix("localhost")
         if rest.startswith("/") and exists(rest):
-            return {"directory": {"path": named_directory(rest)}}
+            return {"directory": {"path": expand_path(rest)}}
         if not rest.startswith("/") or "?" in rest or "#" in rest:
             raise ValueError("invalid directory URL; use file:///absolute/path, without a query or a fragment")
-        return {"directory": {"path": named_directory(unquote(rest))}}
+        return {"directory": {"path": expand_path(unquote(rest))}}
 
 
-def named_directory(text: str) -> Path:
+def expand_path(text: str) -> Path:
     """Expand `~` and make the path absolute, or raise ValueError if the home directory is unknown."""
     try:
         return Path(text).expanduser().absolute()

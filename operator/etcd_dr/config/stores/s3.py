@@ -17,14 +17,14 @@ from urllib.parse import parse_qsl, quote, unquote, urlencode, urlsplit
 
 from pydantic import Field, field_validator, model_validator
 
-from etcd_dr.config.connections import in_brackets
+from etcd_dr.config.connections import suggest_ipv6_brackets
 from etcd_dr.config.durations import Duration, PositiveDuration
-from etcd_dr.config.fields import STRAY, CorrectableValue, FilePath, KindSection, Text
-from etcd_dr.domain.text import for_count
+from etcd_dr.config.fields import STRAY_CHARACTERS, CorrectableValue, FilePath, StoreTypeSection, Text
+from etcd_dr.domain.text import singular_or_plural
 
 _MIB = 1 << 20
 _AWS_HOST = re.compile(r"s3(?:[.-](?P<region>[a-z0-9-]+))?\.amazonaws\.com")
-_IN_HOST = re.compile(
+_VIRTUAL_HOST = re.compile(
     r"(?P<bucket>[a-z0-9][a-z0-9.-]+?)\.(?P<server>s3[.-].+|storage\.googleapis\.com"
     r"|[a-z0-9.-]+\.(?:r2\.cloudflarestorage|digitaloceanspaces"
     r"|linodeobjects|vultrobjects|your-objectstorage|aliyuncs|myqcloud)\.com|(?:localhost|\d+(?:\.\d+){3})(?=[:/]|$))"
@@ -34,7 +34,7 @@ _BUCKET = re.compile(r"(?:[\w-]*:)?[A-Za-z0-9._-]+|arn:(?![\w-]+:s3:::)[\w.:/-]+
 """Matches bucket names, access point ARNs and Ceph RGW's `TENANT:BUCKET`. botocore does not accept bucket ARNs."""
 
 
-class S3Section(KindSection):
+class S3Section(StoreTypeSection):
     """An S3-compatible bucket. If no credentials are configured, the default boto3 credential chain is used
     (environment, shared files, web identity, instance role)."""
 
@@ -93,23 +93,23 @@ class S3Section(KindSection):
 
     @field_validator("bucket", "endpoint", "region", mode="before")
     @classmethod
-    def _bare(cls, value: object) -> object:
+    def _strip_stray_characters(cls, value: object) -> object:
         """Strip the whitespace and quotes that Windows line endings or templates can leave around a value."""
-        return value.strip(STRAY) if isinstance(value, str) else value
+        return value.strip(STRAY_CHARACTERS) if isinstance(value, str) else value
 
     @model_validator(mode="before")
     @classmethod
-    def _without_its_bucket(cls, settings: object) -> object:
+    def _remove_bucket_from_endpoint(cls, settings: object) -> object:
         """Remove the bucket name from the endpoint's path or host.
 
         Provider consoles often show URLs that include it.
         """
         if not isinstance(settings, Mapping):
             return settings
-        bucket = str(settings.get("bucket") or "").strip(STRAY)
-        endpoint = str(settings.get("endpoint") or "").strip(STRAY)
+        bucket = str(settings.get("bucket") or "").strip(STRAY_CHARACTERS)
+        endpoint = str(settings.get("endpoint") or "").strip(STRAY_CHARACTERS)
         scheme, separator, address = endpoint.rstrip("/").rpartition("://")
-        match = _IN_HOST.match(address)
+        match = _VIRTUAL_HOST.match(address)
         if bucket and address.endswith(f"/{bucket}"):
             address = address.removesuffix(f"/{bucket}")
         elif match is not None and match["bucket"] == bucket:
@@ -120,7 +120,7 @@ class S3Section(KindSection):
 
     @field_validator("bucket")
     @classmethod
-    def _name(cls, text: str) -> str:
+    def _check_bucket_name(cls, text: str) -> str:
         if _BUCKET.fullmatch(text):
             return text
         bucket, _, prefix = re.split("://|:::", text)[-1].strip("/").partition("/")
@@ -131,14 +131,14 @@ class S3Section(KindSection):
 
     @field_validator("endpoint")
     @classmethod
-    def _url(cls, text: str | None) -> str | None:
+    def _check_endpoint(cls, text: str | None) -> str | None:
         if text is not None and "://" not in text and not re.search(r"[@\s]", text):
             raise CorrectableValue(
                 f"the URL has no scheme; use https://{text}, or http://{text} if the server does not use TLS"
             )
         if text is not None and (not text.startswith(("http://", "https://")) or "@" in text):
             raise CorrectableValue("invalid URL; use https://host or https://host:port")
-        if text is not None and (corrected := in_brackets(text)):
+        if text is not None and (corrected := suggest_ipv6_brackets(text)):
             raise ValueError(f"an IPv6 address must be enclosed in brackets: {corrected}")
         return text
 
@@ -187,16 +187,16 @@ class S3Section(KindSection):
                 "the URL must not contain credentials; use environment variables (such as AWS_ACCESS_KEY_ID) or "
                 "credentials_file"
             )
-        query = {name: value.strip(STRAY) for name, value in parameters}
+        query = {name: value.strip(STRAY_CHARACTERS) for name, value in parameters}
         if unknown := sorted(set(query) - set(_URL_SETTINGS)):
-            raise ValueError(_not_known(unknown))
-        bucket = parts.netloc.strip(STRAY)
+            raise ValueError(_describe_unknown_parameters(unknown))
+        bucket = parts.netloc.strip(STRAY_CHARACTERS)
         if not bucket or parts.fragment:
             raise ValueError("invalid bucket URL; use s3://bucket or s3://bucket/prefix")
-        return {"prefix": unquote(parts.path.rstrip(STRAY)), "s3": {"bucket": bucket, **query}}
+        return {"prefix": unquote(parts.path.rstrip(STRAY_CHARACTERS)), "s3": {"bucket": bucket, **query}}
 
     @classmethod
-    def respelled(cls, scheme: str, rest: str) -> str:
+    def suggest_url(cls, scheme: str, rest: str) -> str:
         """Convert another tool's bucket URL to the etcd-dr format, or return an empty string if it is not recognized.
 
         This handles plain HTTP URLs and restic's `s3:HOST/BUCKET/PREFIX` and `s3:https://HOST/BUCKET/PREFIX`.
@@ -205,7 +205,7 @@ class S3Section(KindSection):
             return ""
         protocol, separator, path = (rest if scheme == "s3" else f"{scheme}:{rest}").rpartition("://")
         host, _, bucket = path.partition("?")[0].strip("/").partition("/")
-        if separator and (match := _IN_HOST.fullmatch(host)):
+        if separator and (match := _VIRTUAL_HOST.fullmatch(host)):
             host = match["server"]
             bucket = f"{match['bucket']}/{bucket}".rstrip("/")
         if not separator and not re.search(r"[.:]", host):
@@ -215,22 +215,22 @@ class S3Section(KindSection):
             return f"s3://{bucket}" + (f"?region={aws['region']}" if aws["region"] else "")
         return f"s3://{bucket}?endpoint={protocol or 'https'}://{host}"
 
-    def pasteable(self, url: str, *, is_said: bool) -> str:
-        names = _URL_SETTINGS if is_said else _PLACE_SETTINGS
+    def url_with_settings(self, url: str, *, include_all: bool) -> str:
+        names = _URL_SETTINGS if include_all else _LOCATION_SETTINGS
         values = self.model_dump(mode="json", include=set(names), exclude_unset=True, exclude_none=True)
         settings = {name: str(value).lower() if isinstance(value, bool) else value for name, value in values.items()}
         return quote(url, safe="/:") + (f"?{urlencode(settings, safe='/:')}" if settings else "")
 
-    def answering_within(self, limit: timedelta) -> Self:
+    def with_max_timeout(self, limit: timedelta) -> Self:
         return self if self.call_timeout <= limit else self.model_copy(update={"call_timeout": limit})
 
 
 _URL_SETTINGS = tuple(name for name in S3Section.model_fields if name not in ("bucket", "tags"))
-_PLACE_SETTINGS = ("endpoint", "region", "path_style", "ca_file")
+_LOCATION_SETTINGS = ("endpoint", "region", "path_style", "ca_file")
 """The settings that are needed to reach a bucket. Printed URLs of configured stores include only these."""
 
 
-def _not_known(names: Sequence[str]) -> str:
+def _describe_unknown_parameters(names: Sequence[str]) -> str:
     """Return an error message for unknown URL parameters, with suggested corrections."""
     if "tags" in names:
         return "tags cannot be set in a URL; set stores[].s3.tags in a configuration file"
@@ -239,4 +239,4 @@ def _not_known(names: Sequence[str]) -> str:
         f"{name[:80]} (did you mean {matches[0]}?)" if matches else name[:80] for name, matches in suggestions.items()
     )
     supported = "" if all(suggestions.values()) else f"; supported parameters: {', '.join(_URL_SETTINGS)}"
-    return f"unknown URL {for_count(len(names), 'parameter', 'parameters')}: {details}{supported}"
+    return f"unknown URL {singular_or_plural(len(names), 'parameter', 'parameters')}: {details}{supported}"

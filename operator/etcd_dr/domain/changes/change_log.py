@@ -36,17 +36,17 @@ from typing import Literal
 
 from pydantic import AwareDatetime, Field, NonNegativeInt
 
-from etcd_dr.domain.clock_skew import IN_STEP, is_ahead
+from etcd_dr.domain.clock_skew import MAX_SYNCED_CLOCK_SKEW, is_in_future
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.layout import ClusterLayout, SnapshotId, parse_time_text, time_text
+from etcd_dr.domain.layout import ClusterLayout, SnapshotId, format_compact_time, parse_compact_time
 from etcd_dr.domain.records import StoredRecord
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.manifest import StageFacts
-from etcd_dr.domain.snapshots.raised_revisions import is_one_history, revision_of
+from etcd_dr.domain.snapshots.revision_bump import revision_of, share_history
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import long_duration
+from etcd_dr.domain.text import format_prose_duration
 
-HIGHEST_REVISION = (1 << 63) - 1
+MAX_REVISION = (1 << 63) - 1
 MAX_HEADER_BYTES = 64 << 10
 MAX_PAYLOAD_BYTES = 256 << 20
 """The largest payload that is read into memory, regardless of the size in the header.
@@ -54,10 +54,10 @@ MAX_PAYLOAD_BYTES = 256 << 20
 Segments normally have a few MiB. Only a single revision, such as the deletion of a million keys, can be much larger.
 """
 _NAME = re.compile(r"(\d{19})-(\d{19})-(\d{8}T\d{6}Z)-(\d{8}T\d{6}Z)", re.ASCII)
-STILL_RECORDED = timedelta(minutes=3)
+MAX_ACTIVE_LOG_AGE = timedelta(minutes=3)
 """If the log ends longer ago than this, recording has stopped or the segments cannot be stored."""
 _NEVER = datetime.max.replace(tzinfo=UTC)
-_ROUNDED = timedelta(seconds=1)
+_NAME_TIME_RESOLUTION = timedelta(seconds=1)
 
 
 @dataclass(frozen=True, slots=True, order=True)
@@ -70,7 +70,7 @@ class SegmentName:
     until: datetime
 
     def __str__(self) -> str:
-        return f"{self.first:019d}-{self.last:019d}-{time_text(self.since)}-{time_text(self.until)}"
+        return f"{self.first:019d}-{self.last:019d}-{format_compact_time(self.since)}-{format_compact_time(self.until)}"
 
     @classmethod
     def parse(cls, text: str) -> SegmentName:
@@ -78,8 +78,8 @@ class SegmentName:
         match = _NAME.fullmatch(text)
         if match is None:
             raise ValueError(f"invalid segment name: {text[:80]!r}")
-        name = cls(int(match[1]), int(match[2]), parse_time_text(match[3]), parse_time_text(match[4]))
-        if not 1 <= name.first <= name.last + 1 <= HIGHEST_REVISION or name.until < name.since:
+        name = cls(int(match[1]), int(match[2]), parse_compact_time(match[3]), parse_compact_time(match[4]))
+        if not 1 <= name.first <= name.last + 1 <= MAX_REVISION or name.until < name.since:
             raise ValueError(f"invalid revision or time range in the segment name {text!r}")
         return name
 
@@ -93,12 +93,12 @@ class SegmentName:
 class Segment:
     """A change log segment as it appears in the store's listing."""
 
-    stretch: SnapshotId
+    recording_id: SnapshotId
     name: SegmentName
     size_bytes: int
 
     def key(self, layout: ClusterLayout) -> str:
-        return f"{layout.stretch(self.stretch)}{self.name}"
+        return f"{layout.recording(self.recording_id)}{self.name}"
 
 
 class PreviousSegment(StoredRecord):
@@ -162,24 +162,24 @@ class SegmentRecord(StoredRecord):
 
 
 @dataclass(frozen=True)
-class Span:
+class LogSpan:
     """A run of consecutive revisions, represented by the fewest segments that contain all of them.
 
     If a snapshot invalidated part of the log, only the revisions above `after` and at most `up_to` are usable.
     `idle_periods` maps a revision to the period after it in which nothing was written.
     """
 
-    stretch: SnapshotId
+    recording_id: SnapshotId
     segments: tuple[Segment, ...]
-    behind: int = 0
-    up_to: int = HIGHEST_REVISION
-    quiet: Mapping[int, tuple[datetime, datetime]] = field(default_factory=dict, compare=False, repr=False)
-    set_right_at: datetime = _NEVER
+    after: int = 0
+    up_to: int = MAX_REVISION
+    idle_periods: Mapping[int, tuple[datetime, datetime]] = field(default_factory=dict, compare=False, repr=False)
+    clock_corrected_at: datetime = _NEVER
     """The time at which the recorder's clock was corrected, if it was ahead while this span was recorded."""
 
     @cached_property
     def first(self) -> int:
-        return max(self.segments[0].name.first, self.behind + 1)
+        return max(self.segments[0].name.first, self.after + 1)
 
     @cached_property
     def last(self) -> int:
@@ -188,65 +188,68 @@ class Span:
     @cached_property
     def since(self) -> datetime:
         """The start of the span's time range, which precedes its first change."""
-        return self.came_by(self.first - 1)
+        return self.received_by(self.first - 1)
 
     @cached_property
     def until(self) -> datetime:
         """The time up to which the span contains every write."""
         if self.last == self.segments[-1].name.last:
-            return min(self.segments[-1].name.until, self.set_right_at)
-        return min(self.segments[bisect_left(self._lasts, self.last + 1)].name.since, self.set_right_at)
+            return min(self.segments[-1].name.until, self.clock_corrected_at)
+        return min(self.segments[bisect_left(self._last_revisions, self.last + 1)].name.since, self.clock_corrected_at)
 
     @cached_property
-    def _lasts(self) -> list[int]:
+    def _last_revisions(self) -> list[int]:
         return [segment.name.last for segment in self.segments]
 
-    def came_by(self, revision: int) -> datetime:
+    def received_by(self, revision: int) -> datetime:
         """Return an upper bound on the time at which a revision was received, based on the segment names.
 
         The revision must be in the span or immediately precede it.
         """
         if revision < self.segments[0].name.first:
             since = self.segments[0].name.since
-            return min(since, self.quiet.get(revision, (since,))[0])
-        return self.segments[bisect_left(self._lasts, revision)].name.until
+            return min(since, self.idle_periods.get(revision, (since,))[0])
+        return self.segments[bisect_left(self._last_revisions, revision)].name.until
 
-    def had_by(self, snapshot: Snapshot) -> datetime:
+    def written_by(self, snapshot: Snapshot) -> datetime:
         """Return a time by which all data in a base snapshot had been written.
 
         A merged segment can cover minutes, so the snapshot's finish time may be a tighter bound than the end of the
         segment.
         """
-        return max(min(self.came_by(revision_of(snapshot)), snapshot.summary.finished_at), self.since)
+        return max(min(self.received_by(revision_of(snapshot)), snapshot.summary.finished_at), self.since)
 
-    def unsure_at(self, moment: datetime) -> tuple[datetime, datetime] | None:
+    def uncertain_period_at(self, timestamp: datetime) -> tuple[datetime, datetime] | None:
         """Return the period around `timestamp` in which changes have no reliable times, or None if there is none.
 
         No revision is missing in such a period, but recording was interrupted or the clock was wrong.
         """
-        if self.set_right_at is not _NEVER:
+        if self.clock_corrected_at is not _NEVER:
             reliable_until = max(
-                (segment.name.until for segment in self.segments if self.is_dated(segment)), default=self.since
+                (segment.name.until for segment in self.segments if self.has_reliable_times(segment)),
+                default=self.since,
             )
-            if reliable_until + _ROUNDED < moment:
-                return reliable_until, self.set_right_at
+            if reliable_until + _NAME_TIME_RESOLUTION < timestamp:
+                return reliable_until, self.clock_corrected_at
         for before, after in pairwise(self.segments):
-            if before.name.until < moment < after.name.since:
-                quiet_until = self.quiet.get(before.name.last, (moment, before.name.until))[1]
+            if before.name.until < timestamp < after.name.since:
+                quiet_until = self.idle_periods.get(before.name.last, (timestamp, before.name.until))[1]
                 reliable_until = max(before.name.until, quiet_until)
-                return (reliable_until, after.name.since) if reliable_until + _ROUNDED < moment else None
+                return (
+                    (reliable_until, after.name.since) if reliable_until + _NAME_TIME_RESOLUTION < timestamp else None
+                )
         return None
 
-    def is_dated(self, segment: Segment) -> bool:
-        return segment.name.until <= self.set_right_at
+    def has_reliable_times(self, segment: Segment) -> bool:
+        return segment.name.until <= self.clock_corrected_at
 
     def bases(self, snapshots: Sequence[Snapshot]) -> list[Snapshot]:
         """Return the snapshots that this span's changes can be replayed onto, sorted by revision."""
-        origin = next((snapshot for snapshot in snapshots if snapshot.id == self.stretch), None)
-        bases = [snapshot for snapshot in snapshots if self._has_base(snapshot, origin)]
+        origin = next((snapshot for snapshot in snapshots if snapshot.id == self.recording_id), None)
+        bases = [snapshot for snapshot in snapshots if self._is_base(snapshot, origin)]
         return sorted(bases, key=lambda snapshot: (revision_of(snapshot), snapshot.order))
 
-    def _has_base(self, snapshot: Snapshot, origin: Snapshot | None) -> bool:
+    def _is_base(self, snapshot: Snapshot, origin: Snapshot | None) -> bool:
         """Return whether the snapshot belongs to this span's history and revision range.
 
         `origin` is the snapshot that the recording started from, if it still exists.
@@ -256,20 +259,20 @@ class Span:
         if snapshot is origin:
             return True
         comparison = snapshot.summary.changes
-        if comparison is not None and comparison.stretch == str(self.stretch):
+        if comparison is not None and comparison.stretch == str(self.recording_id):
             # After a mismatch, the span restarts at this snapshot, unless the snapshot is from a restored cluster.
-            return comparison.agrees or origin is None or is_one_history(origin, snapshot)
+            return comparison.agrees or origin is None or share_history(origin, snapshot)
         started_at = self.segments[0].name.since
         ended_at = self.segments[-1].name.until
         return (
             snapshot.summary.source_kind != "import"
             and started_at <= snapshot.taken_at <= ended_at
-            and (origin is None or is_one_history(origin, snapshot))
+            and (origin is None or share_history(origin, snapshot))
         )
 
 
 @dataclass(frozen=True, slots=True)
-class Covered:
+class RecoveryWindow:
     """A period for which point-in-time recovery is available, and the revisions written during it."""
 
     since: datetime
@@ -277,14 +280,16 @@ class Covered:
     first_revision: int
     last_revision: int
 
-    def words(self, *, now: datetime) -> str:
+    def describe(self, *, now: datetime) -> str:
         """Describe the window, such as "any point in time from 12 Dec 03:00 UTC until 8 s ago".
 
         The start of a long window is rounded up to the minute.
         """
         ago = max(now - self.until, timedelta(0))
-        until = f"{ago.total_seconds():.0f} s ago" if ago < timedelta(minutes=1) else f"{long_duration(ago)} ago"
-        if is_ahead(self.until, now=now):
+        until = (
+            f"{ago.total_seconds():.0f} s ago" if ago < timedelta(minutes=1) else f"{format_prose_duration(ago)} ago"
+        )
+        if is_in_future(self.until, now=now):
             until = (
                 f"{self.until.astimezone(UTC):%-d %b %H:%M:%S} UTC (in the future according to this machine's clock)"
             )
@@ -303,51 +308,53 @@ class ChangeLog:
     Methods that take `snapshots` expect all trusted snapshots, oldest first.
     """
 
-    spans: tuple[Span, ...] = ()
+    spans: tuple[LogSpan, ...] = ()
 
     @classmethod
     def of(cls, segments: Iterable[Segment]) -> ChangeLog:
-        spans: list[Span] = []
-        for recording_id, group in groupby(sorted(segments), key=lambda segment: segment.stretch):
+        spans: list[LogSpan] = []
+        for recording_id, group in groupby(sorted(segments), key=lambda segment: segment.recording_id):
             recorded = list(group)
-            idle_periods = _quiet_times(recorded)
-            spans += [Span(recording_id, run, quiet=idle_periods) for run in _runs(recorded)]
-        return cls(_in_order(_set_right(_in_order(spans))))
+            idle_periods = _idle_periods(recorded)
+            spans += [LogSpan(recording_id, run, idle_periods=idle_periods) for run in _split_into_runs(recorded)]
+        return cls(_sort_spans(_mark_clock_corrections(_sort_spans(spans))))
 
-    def is_followed(self, *, now: datetime) -> bool:
+    def is_recording(self, *, now: datetime) -> bool:
         """Return whether changes are still being recorded. Even an idle cluster gets a new segment every minute."""
-        return self.newest is not None and now - max(span.until for span in self.spans) <= STILL_RECORDED
+        return self.newest is not None and now - max(span.until for span in self.spans) <= MAX_ACTIVE_LOG_AGE
 
-    def believing(self, snapshots: Iterable[Snapshot]) -> ChangeLog:
+    def without_mismatches(self, snapshots: Iterable[Snapshot]) -> ChangeLog:
         """Return the log without the revision ranges that did not match one of the snapshots."""
         spans = list(self.spans)
         for snapshot in snapshots:
             comparison = snapshot.summary.changes
             if comparison is not None and not comparison.agrees:
                 invalid_range = comparison.after, revision_of(snapshot)
-                spans = [part for span in spans for part in _without(span, comparison.stretch, *invalid_range)]
-        return self if len(spans) == len(self.spans) and spans == list(self.spans) else ChangeLog(_in_order(spans))
+                spans = [
+                    part for span in spans for part in _exclude_revisions(span, comparison.stretch, *invalid_range)
+                ]
+        return self if len(spans) == len(self.spans) and spans == list(self.spans) else ChangeLog(_sort_spans(spans))
 
     @property
-    def newest(self) -> Span | None:
+    def newest(self) -> LogSpan | None:
         return self.spans[-1] if self.spans else None
 
-    def covered(self, snapshots: Sequence[Snapshot]) -> tuple[Covered, ...]:
+    def recovery_windows(self, snapshots: Sequence[Snapshot]) -> tuple[RecoveryWindow, ...]:
         """Return the point-in-time recovery windows, oldest first."""
-        windows: list[Covered] = []
-        for span in self.believing(snapshots).spans:
+        windows: list[RecoveryWindow] = []
+        for span in self.without_mismatches(snapshots).spans:
             if not (bases := span.bases(snapshots)):
                 continue
-            window = Covered(span.had_by(bases[0]), span.until, revision_of(bases[0]) + 1, span.last)
+            window = RecoveryWindow(span.written_by(bases[0]), span.until, revision_of(bases[0]) + 1, span.last)
             if window.since > window.until:
                 continue
-            if windows and window.since <= windows[-1].until + _ROUNDED:
+            if windows and window.since <= windows[-1].until + _NAME_TIME_RESOLUTION:
                 previous = windows.pop()
                 # The span with the higher revisions determines the end, because the other clock may have been ahead.
                 until = (
                     window.until if window.last_revision > previous.last_revision else max(previous.until, window.until)
                 )
-                window = Covered(
+                window = RecoveryWindow(
                     previous.since,
                     until,
                     min(previous.first_revision, window.first_revision),
@@ -356,79 +363,91 @@ class ChangeLog:
             windows.append(window)
         return tuple(windows)
 
-    def latest(self, snapshots: Sequence[Snapshot]) -> Moment | None:
+    def latest(self, snapshots: Sequence[Snapshot]) -> RestorePoint | None:
         """Return the latest restore point, or None if the log offers nothing newer than the newest snapshot."""
-        for span in reversed(self.believing(snapshots).spans):
+        for span in reversed(self.without_mismatches(snapshots).spans):
             if bases := span.bases(snapshots):
                 base = bases[-1]
                 newest = next(snapshot for snapshot in reversed(snapshots) if not snapshot.is_damaged)
                 is_newer = span.last > revision_of(base) and (newest is base or newest.taken_at < span.until)
-                return _moment(span, base, at=span.until, revision=span.last) if is_newer else None
+                return _restore_point(span, base, at=span.until, revision=span.last) if is_newer else None
         return None
 
-    def at_time(self, moment: datetime, snapshots: Sequence[Snapshot]) -> Moment | None:
+    def at_time(self, timestamp: datetime, snapshots: Sequence[Snapshot]) -> RestorePoint | None:
         """Return the restore point for a time, or None if the log does not cover that time."""
-        for span in reversed(self.believing(snapshots).spans):
-            if span.since <= moment <= span.until:
-                bases = [snapshot for snapshot in span.bases(snapshots) if span.had_by(snapshot) <= moment]
+        for span in reversed(self.without_mismatches(snapshots).spans):
+            if span.since <= timestamp <= span.until:
+                bases = [snapshot for snapshot in span.bases(snapshots) if span.written_by(snapshot) <= timestamp]
                 if bases:
                     # The end time of a span is truncated to the second, so include the rest of that second.
-                    at = moment + _ROUNDED - moment.resolution if moment == span.until else moment
-                    return replace(_moment(span, bases[-1], at=at), unsure=span.unsure_at(moment))
+                    at = (
+                        timestamp + _NAME_TIME_RESOLUTION - timestamp.resolution
+                        if timestamp == span.until
+                        else timestamp
+                    )
+                    return replace(
+                        _restore_point(span, bases[-1], at=at), uncertain_period=span.uncertain_period_at(timestamp)
+                    )
         return None
 
-    def at_revision(self, revision: int, snapshots: Sequence[Snapshot], *, by: datetime | None = None) -> Moment | None:
+    def at_revision(
+        self, revision: int, snapshots: Sequence[Snapshot], *, by: datetime | None = None
+    ) -> RestorePoint | None:
         """Return the restore point for a revision, or None if the log does not cover that revision.
 
         If several histories contain the revision, use the newest history that had reached it at the time `by`.
         """
-        for span in reversed(self.believing(snapshots).spans):
-            if span.first - 1 <= revision <= span.last and (by is None or span.came_by(revision) <= by):
+        for span in reversed(self.without_mismatches(snapshots).spans):
+            if span.first - 1 <= revision <= span.last and (by is None or span.received_by(revision) <= by):
                 bases = [snapshot for snapshot in span.bases(snapshots) if revision_of(snapshot) <= revision]
                 if bases:
-                    return _moment(span, bases[-1], at=span.came_by(revision), revision=revision)
+                    return _restore_point(span, bases[-1], at=span.received_by(revision), revision=revision)
         return None
 
 
-def usable_bases(catalogue: Catalogue) -> tuple[Snapshot, ...]:
+def usable_bases(catalog: Catalog) -> tuple[Snapshot, ...]:
     """Return the snapshots that changes can be replayed onto, oldest first.
 
     Do not pass the result to `ChangeLog`. It also needs damaged snapshots, because they can invalidate part of the log.
     """
-    return tuple(snapshot for snapshot in catalogue.snapshots if is_usable_base(snapshot))
+    return tuple(snapshot for snapshot in catalog.snapshots if is_usable_base(snapshot))
 
 
 def is_usable_base(snapshot: Snapshot) -> bool:
     """Return whether changes can be replayed onto the snapshot."""
-    return not snapshot.is_damaged and snapshot.summary.watched is None
+    return not snapshot.is_damaged and snapshot.summary.external_file is None
 
 
-def _in_order(spans: Iterable[Span]) -> tuple[Span, ...]:
-    return tuple(sorted(spans, key=lambda span: (min(span.since, span.set_right_at), span.first)))
+def _sort_spans(spans: Iterable[LogSpan]) -> tuple[LogSpan, ...]:
+    return tuple(sorted(spans, key=lambda span: (min(span.since, span.clock_corrected_at), span.first)))
 
 
-def _set_right(spans: Sequence[Span]) -> Iterator[Span]:
+def _mark_clock_corrections(spans: Sequence[LogSpan]) -> Iterator[LogSpan]:
     """Yield the sorted spans, setting `clock_corrected_at` if an adjacent span shows that the clock was ahead."""
     for index, span in enumerate(spans):
         for other in (*spans[max(index - 1, 0) : index], *spans[index + 1 : index + 2]):
             has_later = span.last < other.first <= other.last
-            if has_later and other.since + IN_STEP < span.until and span.since + IN_STEP < other.until:
-                span = replace(span, set_right_at=other.since)  # noqa: PLW2901 - replaced by a corrected copy
+            if (
+                has_later
+                and other.since + MAX_SYNCED_CLOCK_SKEW < span.until
+                and span.since + MAX_SYNCED_CLOCK_SKEW < other.until
+            ):
+                span = replace(span, clock_corrected_at=other.since)  # noqa: PLW2901 - replaced by a corrected copy
         yield span
 
 
-def _without(span: Span, recording_id: str, after: int, up_to: int) -> Iterator[Span]:
+def _exclude_revisions(span: LogSpan, recording_id: str, after: int, up_to: int) -> Iterator[LogSpan]:
     """Yield the parts of the span that remain after removing a recording's revisions in (`after`, `up_to`]."""
-    if str(span.stretch) != recording_id or span.last <= after or up_to < span.first:
+    if str(span.recording_id) != recording_id or span.last <= after or up_to < span.first:
         yield span
         return
     if span.first <= after:
         yield replace(span, up_to=after)
     if up_to <= span.last:
-        yield replace(span, behind=up_to)
+        yield replace(span, after=up_to)
 
 
-def _moment(span: Span, base: Snapshot, *, at: datetime, revision: int | None = None) -> Moment:
+def _restore_point(span: LogSpan, base: Snapshot, *, at: datetime, revision: int | None = None) -> RestorePoint:
     """Return a restore point with the non-empty segments that lead from `base` to the given time or revision."""
     start = revision_of(base)
     end = span.last if revision is None else revision
@@ -436,11 +455,11 @@ def _moment(span: Span, base: Snapshot, *, at: datetime, revision: int | None = 
         segment for segment in span.segments if segment.name.last > start and segment.name.first <= end
     )
     if revision is None:
-        segments = takewhile(lambda segment: segment.name.since < at and span.is_dated(segment), segments)
-    return Moment(base, tuple(segment for segment in segments if segment.name.count), at, revision)
+        segments = takewhile(lambda segment: segment.name.since < at and span.has_reliable_times(segment), segments)
+    return RestorePoint(base, tuple(segment for segment in segments if segment.name.count), at, revision)
 
 
-def _quiet_times(segments: Iterable[Segment]) -> dict[int, tuple[datetime, datetime]]:
+def _idle_periods(segments: Iterable[Segment]) -> dict[int, tuple[datetime, datetime]]:
     """Return the period covered by empty segments after each revision."""
     periods: dict[int, tuple[datetime, datetime]] = {}
     for name in (segment.name for segment in segments if not segment.name.count):
@@ -449,7 +468,7 @@ def _quiet_times(segments: Iterable[Segment]) -> dict[int, tuple[datetime, datet
     return periods
 
 
-def _runs(segments: Iterable[Segment]) -> list[tuple[Segment, ...]]:
+def _split_into_runs(segments: Iterable[Segment]) -> list[tuple[Segment, ...]]:
     """Split the sorted segments of one recording into gapless runs, using as few segments as possible."""
     runs: list[list[Segment]] = []
     reached = (0, datetime.min.replace(tzinfo=UTC))  # The run's last revision and end time.
@@ -457,24 +476,24 @@ def _runs(segments: Iterable[Segment]) -> list[tuple[Segment, ...]]:
     for segment in segments:
         if best is not None and segment.name.first > reached[0] + 1:
             runs[-1].append(best)
-            reached = _reach(best)
+            reached = _end_position(best)
             best = None
         if not runs or segment.name.first > reached[0] + 1:
             runs.append([])
             reached = (segment.name.first - 1, segment.name.since)
-        if _reach(segment) > (_reach(best) if best is not None else reached):
+        if _end_position(segment) > (_end_position(best) if best is not None else reached):
             best = segment
     if best is not None:
         runs[-1].append(best)
     return [tuple(run) for run in runs if run]
 
 
-def _reach(segment: Segment) -> tuple[int, datetime]:
+def _end_position(segment: Segment) -> tuple[int, datetime]:
     return segment.name.last, segment.name.until
 
 
 @dataclass(frozen=True)
-class Moment:
+class RestorePoint:
     """The state of a cluster at a time or revision, defined by a base snapshot and the segments to replay.
 
     If `revision` is None, the replay stops at the last change received by `at`. `uncertain_period` is set if `at` falls
@@ -486,9 +505,9 @@ class Moment:
     segments: tuple[Segment, ...]
     at: datetime
     revision: int | None = None
-    unsure: tuple[datetime, datetime] | None = None
+    uncertain_period: tuple[datetime, datetime] | None = None
 
     @classmethod
-    def of(cls, snapshot: Snapshot) -> Moment:
+    def of(cls, snapshot: Snapshot) -> RestorePoint:
         """Return the restore point of the snapshot itself, with no changes to replay."""
         return cls(snapshot, (), snapshot.taken_at, revision_of(snapshot))

@@ -9,28 +9,28 @@ from dataclasses import dataclass
 import numpy as np
 from numpy.typing import NDArray
 
-from etcd_dr.domain.changes.payload import Ints, Words, cut
+from etcd_dr.domain.changes.payload import Ints, UInts, parse_payload
 
 Flags = NDArray[np.bool_]
-StoredRecords = tuple[Words, Words, Ints]
+RecordHashes = tuple[UInts, UInts, Ints]
 """A sorted batch of snapshot records, as three arrays.
 
 They contain the main revisions, the sub-revisions as `2 * sub + is_deletion`, and the `hash` of each record.
 """
-PLACE = 0
-KEY = 1
-RECORD = 2
+POSITION_COLUMN = 0
+KEY_COLUMN = 1
+RECORD_COLUMN = 2
 _SUB_BITS = 39
 """The number of low bits of a position that contain the sub-revision and the deletion flag.
 
 The high bits contain the main revision, relative to the start of the block.
 """
-_KEYS_AT_ONCE = 1 << 20
-_MOST_NAMED = 3
+_KEYS_PER_PARTITION = 1 << 20
+_MAX_DIFFERENCES = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Block:
+class FingerprintBlock:
     """Fingerprints of the logged records in a range of complete revisions.
 
     Each row contains a record's position, the hash of its key and the hash of its bytes. A comparison therefore needs
@@ -46,31 +46,33 @@ class Block:
         return len(self.rows)
 
     @classmethod
-    def of(cls, payload: bytes, first_revision: int) -> Block:
+    def of(cls, payload: bytes, first_revision: int) -> FingerprintBlock:
         """Compute the fingerprints of a segment payload. Raises Malformed if the payload is invalid."""
-        changes = cut(payload, first_revision)
+        changes = parse_payload(payload, first_revision)
         rows = np.empty((len(changes), 3), dtype=np.int64)
-        rows[:, PLACE] = (changes.main - np.uint64(first_revision)) << np.uint64(_SUB_BITS) | changes.marked_sub
-        for column, hashed in ((KEY, changes.keys), (RECORD, changes.records)):
+        rows[:, POSITION_COLUMN] = (changes.main - np.uint64(first_revision)) << np.uint64(
+            _SUB_BITS
+        ) | changes.marked_sub
+        for column, hashed in ((KEY_COLUMN, changes.keys), (RECORD_COLUMN, changes.records)):
             rows[:, column] = np.fromiter(map(hash, hashed), dtype=np.int64, count=len(changes))
         return cls(first_revision, changes.next_revision - 1, rows)
 
-    def mapped(self, memory: mmap.mmap) -> Block:
+    def mapped(self, memory: mmap.mmap) -> FingerprintBlock:
         """Return an equivalent block backed by `memory`, which must already contain the rows."""
-        return Block(self.first, self.last, np.frombuffer(memory, dtype=np.int64).reshape(-1, 3))
+        return FingerprintBlock(self.first, self.last, np.frombuffer(memory, dtype=np.int64).reshape(-1, 3))
 
 
-def joined(blocks: Sequence[Block]) -> Block:
+def merge_blocks(blocks: Sequence[FingerprintBlock]) -> FingerprintBlock:
     """Merge adjacent blocks into one."""
     first = blocks[0].first
     rows = np.concatenate([block.rows for block in blocks])
     offsets = np.repeat([block.first - first for block in blocks], [len(block) for block in blocks])
-    rows[:, PLACE] += offsets << _SUB_BITS
-    return Block(first, blocks[-1].last, rows)
+    rows[:, POSITION_COLUMN] += offsets << _SUB_BITS
+    return FingerprintBlock(first, blocks[-1].last, rows)
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class LogComparison:
     """The result of comparing the change log with a snapshot.
 
     `differences` describes the first few mismatches. `is_complete` is true if records missing from the snapshot were
@@ -79,12 +81,12 @@ class Comparison:
 
     records: int
     differences: tuple[str, ...]
-    is_whole: bool
+    is_complete: bool
 
 
 def compare(
-    blocks: Sequence[Block], stored: Iterable[StoredRecords], *, after: int, up_to: int, compact_revision: int
-) -> Comparison:
+    blocks: Sequence[FingerprintBlock], stored: Iterable[RecordHashes], *, after: int, up_to: int, compact_revision: int
+) -> LogComparison:
     """Compare the log with a snapshot's records in the revision range (`after`, `up_to`], which the log must cover.
 
     They match if both conditions hold (tested with etcd 3.4.23, 3.5.16 and 3.5.30):
@@ -103,45 +105,54 @@ def compare(
         for block, present in zip(blocks, present_by_block, strict=True):
             start, end = np.searchsorted(main, np.array([block.first, block.last + 1], dtype=np.uint64))
             if start < end:
-                matched[start:end] = _look_up(block, present, records, slice(int(start), int(end)))
+                matched[start:end] = _match_records(block, present, records, slice(int(start), int(end)))
         mismatches = np.flatnonzero(~matched)
         if len(mismatches):
-            differences += _named(main[mismatches], "record mismatch between the snapshot and the change log")
+            differences += _describe_mismatches(
+                main[mismatches], "record mismatch between the snapshot and the change log"
+            )
     is_complete = compact_revision <= up_to
     if is_complete:
-        missing = _unexplained(blocks, present_by_block, after=after, up_to=up_to, compact_revision=compact_revision)
-        differences += _named(missing, "the snapshot is missing an uncompacted record from the change log")
-    return Comparison(count, tuple(differences[:_MOST_NAMED]), is_complete)
+        missing = _find_missing(blocks, present_by_block, after=after, up_to=up_to, compact_revision=compact_revision)
+        differences += _describe_mismatches(
+            missing, "the snapshot is missing an uncompacted record from the change log"
+        )
+    return LogComparison(count, tuple(differences[:_MAX_DIFFERENCES]), is_complete)
 
 
-def _look_up(block: Block, present: Flags, records: StoredRecords, part: slice) -> Flags:
+def _match_records(block: FingerprintBlock, present: Flags, records: RecordHashes, part: slice) -> Flags:
     """Return whether the block has an identical copy of each record. Set `present` for every position that exists."""
     main, marked_sub, digests = (column[part] for column in records)
     positions = (main - np.uint64(block.first)) << np.uint64(_SUB_BITS) | marked_sub
     wanted = positions.astype(np.int64)
-    at = np.minimum(np.searchsorted(block.rows[:, PLACE], wanted), len(block) - 1)
-    exists = block.rows[at, PLACE] == wanted
+    at = np.minimum(np.searchsorted(block.rows[:, POSITION_COLUMN], wanted), len(block) - 1)
+    exists = block.rows[at, POSITION_COLUMN] == wanted
     present[at[exists]] = True
-    same: Flags = exists & (block.rows[at, RECORD] == digests)
+    same: Flags = exists & (block.rows[at, RECORD_COLUMN] == digests)
     return same
 
 
-def _unexplained(
-    blocks: Sequence[Block], present_by_block: Sequence[Flags], *, after: int, up_to: int, compact_revision: int
+def _find_missing(
+    blocks: Sequence[FingerprintBlock],
+    present_by_block: Sequence[Flags],
+    *,
+    after: int,
+    up_to: int,
+    compact_revision: int,
 ) -> Ints:
     """Return the revisions of logged records that are missing from the snapshot but were not compacted."""
     mismatches: list[Ints] = []
     # The revisions, key hashes and missing flags of the records up to the compact revision.
     compacted: list[tuple[Ints, Ints, Flags]] = []
     for block, present in zip(blocks, present_by_block, strict=True):
-        revisions = block.first + (block.rows[:, PLACE] >> _SUB_BITS)
+        revisions = block.first + (block.rows[:, POSITION_COLUMN] >> _SUB_BITS)
         is_missing = ~present & (revisions > after) & (revisions <= up_to)
         is_uncompacted = revisions > compact_revision
         mismatches.append(revisions[is_missing & is_uncompacted])
-        is_deletion = (block.rows[:, PLACE] & 1).astype(np.bool_)
+        is_deletion = (block.rows[:, POSITION_COLUMN] & 1).astype(np.bool_)
         if not is_uncompacted.all():
             before = ~is_uncompacted
-            compacted.append((revisions[before], block.rows[before, KEY], (is_missing & ~is_deletion)[before]))
+            compacted.append((revisions[before], block.rows[before, KEY_COLUMN], (is_missing & ~is_deletion)[before]))
     if any(missing.any() for _, _, missing in compacted):
         mismatches += _not_superseded(compacted)
     return np.concatenate(mismatches) if mismatches else np.zeros(0, dtype=np.int64)
@@ -152,7 +163,7 @@ def _not_superseded(records: Sequence[tuple[Ints, Ints, Flags]]) -> list[Ints]:
 
     Keys are processed in partitions to limit memory use.
     """
-    parts = 1 + sum(len(keys) for _, keys, _ in records) // _KEYS_AT_ONCE
+    parts = 1 + sum(len(keys) for _, keys, _ in records) // _KEYS_PER_PARTITION
     mismatches = []
     for part in range(parts):
         masks = [keys % parts == part for _, keys, _ in records]
@@ -166,7 +177,7 @@ def _not_superseded(records: Sequence[tuple[Ints, Ints, Flags]]) -> list[Ints]:
     return mismatches
 
 
-def _named(revisions: NDArray[np.uint64] | Ints, problem: str) -> list[str]:
+def _describe_mismatches(revisions: NDArray[np.uint64] | Ints, problem: str) -> list[str]:
     listed = sorted(set(revisions[:1000].tolist()))
     more = f" and {len(revisions) - 1} more" if len(revisions) > 1 else ""
     return [f"{problem} (revision {listed[0]}{more})"] if listed else []

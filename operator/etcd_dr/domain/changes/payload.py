@@ -24,7 +24,15 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from etcd_dr.domain.protobuf import Malformed, encoded_field, encoded_varint, fields, message_of, signed, varint
+from etcd_dr.domain.protobuf import (
+    MalformedProtobuf,
+    decode_varint,
+    encode_field,
+    encode_varint,
+    iter_fields,
+    parse_protobuf,
+    to_int64,
+)
 
 _EVENTS = 11
 _LEASE = 100
@@ -33,16 +41,16 @@ _GROUP = 102
 _EVENT_TAG = _EVENTS << 3 | 2
 _KEY_TAG = 0x0A
 _RECORD_TAG = 0x12
-_SIZES = {1: 8, 5: 4}  # By protobuf wire type.
-_LATEST_MS = 253_402_300_799_999  # The end of the year 9999.
-_BYTES_AT_ONCE = 1 << 20
+_FIXED_FIELD_BYTES = {1: 8, 5: 4}  # By protobuf wire type.
+_MAX_TIMESTAMP_MS = 253_402_300_799_999  # The end of the year 9999.
+_BATCH_BYTES = 1 << 20
 """The payload is scanned and validated in batches of this size, which bounds memory use on invalid input."""
 
 Ints = NDArray[np.int64]
-Words = NDArray[np.uint64]
+UInts = NDArray[np.uint64]
 
 
-class Change(NamedTuple):
+class ChangeEvent(NamedTuple):
     """A put or delete event.
 
     `record` is the `mvccpb.KeyValue` as etcd stores it, and `at` is the time at which the recorder received it.
@@ -55,13 +63,13 @@ class Change(NamedTuple):
     at: datetime | None = None
 
 
-def place_of(main: int, marked_sub: int = 0) -> bytes:
+def revision_key(main: int, marked_sub: int = 0) -> bytes:
     """Return the bbolt key under which etcd stores a change. `marked_sub` is `2 * sub_revision + is_deletion`."""
     return main.to_bytes(8) + b"_" + (marked_sub >> 1).to_bytes(8) + b"t" * (marked_sub & 1)
 
 
 @dataclass(frozen=True, slots=True)
-class Changes:
+class ChangeBatch:
     """The changes in a payload, in columnar form.
 
     Change `i` has the record `payload[start[i]:end[i]]` and the key `revision_key(main[i], marked_sub[i])`. Each entry
@@ -72,8 +80,8 @@ class Changes:
     payload: bytes
     start: Ints
     end: Ints
-    main: Words
-    marked_sub: Words
+    main: UInts
+    marked_sub: UInts
     times: Sequence[tuple[int, datetime]] = ()
     leases: Mapping[int, int] = field(default_factory=dict)
     next_revision: int = 0
@@ -81,13 +89,13 @@ class Changes:
     def __len__(self) -> int:
         return len(self.start)
 
-    def __iter__(self) -> Iterator[Change]:
+    def __iter__(self) -> Iterator[ChangeEvent]:
         times = dict(self.times)
         at = None
         revisions = zip(self.main.tolist(), self.marked_sub.tolist(), strict=True)
         for row, ((main, marked_sub), record) in enumerate(zip(revisions, self.records, strict=True)):
             at = times.get(row, at)
-            yield Change(main, marked_sub >> 1, record, bool(marked_sub & 1), at)
+            yield ChangeEvent(main, marked_sub >> 1, record, bool(marked_sub & 1), at)
 
     @property
     def records(self) -> Iterator[bytes]:
@@ -97,36 +105,38 @@ class Changes:
     @property
     def keys(self) -> Iterator[bytes]:
         """The etcd key of each change. Raises Malformed if a key length is invalid."""
-        start, size, is_long = _lengths(np.frombuffer(self.payload, dtype=np.uint8), self.start + 1)
+        start, size, is_long = _decode_lengths(np.frombuffer(self.payload, dtype=np.uint8), self.start + 1)
         for row in np.flatnonzero(is_long).tolist():
-            size[row], start[row] = varint(self.payload, int(self.start[row]) + 1)
+            size[row], start[row] = decode_varint(self.payload, int(self.start[row]) + 1)
         return (self.payload[at:end] for at, end in zip(start.tolist(), (start + size).tolist(), strict=True))
 
     @property
     def pieces(self) -> Iterator[bytes]:
         """The revision keys and records in alternating order, as they are laid out in a database page."""
-        revision_keys = map(place_of, self.main.tolist(), self.marked_sub.tolist())
+        revision_keys = map(revision_key, self.main.tolist(), self.marked_sub.tolist())
         return (piece for pair in zip(revision_keys, self.records, strict=True) for piece in pair)
 
-    def part(self, first: int, last: int) -> Changes:
+    def part(self, first: int, last: int) -> ChangeBatch:
         """Return the changes in the rows from `first` up to, but not including, `last`."""
-        return self._taken(slice(first, last), [(max(0, row - first), at) for row, at in self.times if row < last])
+        return self._select_rows(
+            slice(first, last), [(max(0, row - first), at) for row, at in self.times if row < last]
+        )
 
-    def having(self, words: Sequence[bytes]) -> Changes:
+    def containing(self, substrings: Sequence[bytes]) -> ChangeBatch:
         """Return the changes whose record contains any of the substrings. An empty substring matches nothing."""
         starts = self.start.tolist()
         ends = self.end.tolist()
         matches = set[int]()
-        for substring in filter(None, words):
+        for substring in filter(None, substrings):
             at = self.payload.find(substring)
             while at >= 0 and (row := bisect_right(ends, at)) < len(ends):
                 if is_inside := starts[row] <= at:
                     matches.add(row)
                 at = self.payload.find(substring, ends[row] if is_inside else starts[row])
         rows = sorted(matches)
-        return self._taken(rows, [(bisect_left(rows, row), at) for row, at in self.times])
+        return self._select_rows(rows, [(bisect_left(rows, row), at) for row, at in self.times])
 
-    def _taken(self, rows: slice | list[int], times: Sequence[tuple[int, datetime]]) -> Changes:
+    def _select_rows(self, rows: slice | list[int], times: Sequence[tuple[int, datetime]]) -> ChangeBatch:
         return replace(
             self,
             start=self.start[rows],
@@ -140,53 +150,53 @@ class Changes:
         """Return the number of changes at or below the revision."""
         return int(np.searchsorted(self.main, np.uint64(revision), side="right"))
 
-    def count_by(self, moment: datetime) -> int:
+    def count_received_by(self, timestamp: datetime) -> int:
         """Return the number of changes that had been received by the given time."""
-        return next((row for row, at in self.times if at > moment), len(self))
+        return next((row for row, at in self.times if at > timestamp), len(self))
 
 
-def cut(payload: bytes, revision: int) -> Changes:
+def parse_payload(payload: bytes, revision: int) -> ChangeBatch:
     """Parse an untrusted payload that starts at `revision`. Raises Malformed if it is invalid.
 
     The parser makes one pass in bounded memory and handles millions of changes per second. It reads only the event
     lengths in a Python loop, and decodes the events with numpy unless their encoding is unusual. Records are returned
     as offsets into the payload, without copying.
     """
-    scanner = _Walk(payload)
+    scanner = _PayloadScanner(payload)
     parts: list[tuple[Ints, Ints, Ints]] = []
     try:
-        while scanner.at < len(payload):
-            parts.append(_records(payload, *scanner.events()))
+        while scanner.offset < len(payload):
+            parts.append(_locate_records(payload, *scanner.scan_events()))
     except IndexError:
-        raise Malformed("the payload ends in the middle of a field") from None
+        raise MalformedProtobuf("the payload ends in the middle of a field") from None
     start, end, is_deletion = (
         np.concatenate([np.zeros(0, dtype=np.int64), *(part[column] for part in parts)]) for column in range(3)
     )
-    main, sub, next_revision = _numbered(len(start), revision, scanner.groups)
+    main, sub, next_revision = _assign_revisions(len(start), revision, scanner.groups)
     marked_sub = sub << np.uint64(1) | is_deletion.astype(np.uint64)
-    return Changes(payload, start, end, main, marked_sub, scanner.times, scanner.leases, next_revision)
+    return ChangeBatch(payload, start, end, main, marked_sub, scanner.times, scanner.leases, next_revision)
 
 
-class _Walk:
+class _PayloadScanner:
     """Scans the top-level fields of a payload."""
 
     def __init__(self, payload: bytes) -> None:
         self._payload = payload
-        self.at = 0
+        self.offset = 0
         self._count = 0
         self.times: list[tuple[int, datetime]] = []
         self.leases: dict[int, int] = {}
         self.groups: list[tuple[int, int]] = []
         """The first row and the number of events of each revision that has several events."""
 
-    def events(self) -> tuple[Ints, Ints]:
+    def scan_events(self) -> tuple[Ints, Ints]:
         """Return the start and end offsets of the next batch of events."""
         payload = self._payload
-        at = self.at
+        at = self.offset
         ends: list[int] = []
         starts = [(0, at)]  # The row and offset of each event that does not directly follow another event.
         add = ends.append
-        stop = min(at + _BYTES_AT_ONCE, len(payload))
+        stop = min(at + _BATCH_BYTES, len(payload))
         while at < stop:
             if payload[at] == _EVENT_TAG:
                 size = payload[at + 1]
@@ -195,15 +205,15 @@ class _Walk:
                 elif (high := payload[at + 2]) < 0x80:
                     at += size + (high << 7) - 125  # Add 3 for the tag and length, minus 128 for the varint flag.
                 else:
-                    size, start = varint(payload, at + 1)
+                    size, start = decode_varint(payload, at + 1)
                     at = start + size
                 add(at)
             else:
-                at = self._take_other(at, self._count + len(ends))
+                at = self._read_metadata(at, self._count + len(ends))
                 starts.append((len(ends), at))
         if at > len(payload):
-            raise Malformed("the payload ends in the middle of a field")
-        self.at = at
+            raise MalformedProtobuf("the payload ends in the middle of a field")
+        self.offset = at
         self._count += len(ends)
         end = np.array(ends, dtype=np.int64)
         begin = np.concatenate([[0], end]).astype(np.int64)
@@ -211,35 +221,35 @@ class _Walk:
         begin[index] = offsets  # If an index is repeated, the last value wins.
         return begin[:-1], end
 
-    def _take_other(self, at: int, index: int) -> int:
+    def _read_metadata(self, at: int, index: int) -> int:
         """Read a metadata field that precedes event number `index`, and return its end offset."""
         payload = self._payload
-        tag, at = varint(payload, at)
+        tag, at = decode_varint(payload, at)
         number = tag >> 3
         wire_type = tag & 7
         if wire_type == 0:
-            value, at = varint(payload, at)
+            value, at = decode_varint(payload, at)
             if number == _RECEIVED:
-                if value > _LATEST_MS:
-                    raise Malformed(f"invalid timestamp {value}")
+                if value > _MAX_TIMESTAMP_MS:
+                    raise MalformedProtobuf(f"invalid timestamp {value}")
                 self.times.append((index, datetime.fromtimestamp(value / 1000, UTC)))
             elif number == _GROUP:
                 if not value:
-                    raise Malformed("a revision has no events")
+                    raise MalformedProtobuf("a revision has no events")
                 if self.groups and sum(self.groups[-1]) > index:
-                    raise Malformed("a revision starts inside another revision")
+                    raise MalformedProtobuf("a revision starts inside another revision")
                 self.groups.append((index, min(value, len(payload) + 1)))
             return at
-        size, at = varint(payload, at) if wire_type == 2 else (_SIZES.get(wire_type, -1), at)
+        size, at = decode_varint(payload, at) if wire_type == 2 else (_FIXED_FIELD_BYTES.get(wire_type, -1), at)
         if not number or size < 0 or at + size > len(payload):
-            raise Malformed(f"field {number} (wire type {wire_type}) is invalid or truncated")
+            raise MalformedProtobuf(f"field {number} (wire type {wire_type}) is invalid or truncated")
         if number == _LEASE:
-            lease = message_of(payload[at : at + size]).integers
-            self.leases[signed(lease.get(1, 0))] = signed(lease.get(2, 0))
+            lease = parse_protobuf(payload[at : at + size]).integers
+            self.leases[to_int64(lease.get(1, 0))] = to_int64(lease.get(2, 0))
         return at + size
 
 
-def _records(payload: bytes, event_start: Ints, end: Ints) -> tuple[Ints, Ints, Ints]:
+def _locate_records(payload: bytes, event_start: Ints, end: Ints) -> tuple[Ints, Ints, Ints]:
     """Return the start offset, end offset and deletion flag of each event's record."""
     if not len(end):
         return event_start, end, end
@@ -249,11 +259,11 @@ def _records(payload: bytes, event_start: Ints, end: Ints) -> tuple[Ints, Ints, 
     # A deletion starts with its type field. A put omits the field, because its type is the default value.
     is_deletion = (image[event] == 0x08) & (image[np.minimum(event + 1, last)] == 1)
     at = np.minimum(event + 2 * is_deletion, last)
-    start, size, is_unusual = _lengths(image, at + 1)
+    start, size, is_unusual = _decode_lengths(image, at + 1)
     is_unusual |= (image[at] != _RECORD_TAG) | (start + size != end)
     deleted = np.flatnonzero(is_deletion & ~is_unusual)
     if len(deleted):  # etcd stores only the key of a deletion.
-        key, size, is_long = _lengths(image, start[deleted] + 1)
+        key, size, is_long = _decode_lengths(image, start[deleted] + 1)
         end = end.copy()
         is_unusual[deleted] = is_long | (image[start[deleted]] != _KEY_TAG) | (key + size > end[deleted])
         end[deleted] = np.where(is_unusual[deleted], end[deleted], key + size)
@@ -262,14 +272,14 @@ def _records(payload: bytes, event_start: Ints, end: Ints) -> tuple[Ints, Ints, 
         end = end.copy()
         is_deletion = is_deletion.copy()
         for row in unusual_rows.tolist():
-            inner = varint(payload, int(event_start[row]) + 1)[1]
-            record_start, record_end, is_deletion[row] = _record(payload[inner : int(end[row])])
+            inner = decode_varint(payload, int(event_start[row]) + 1)[1]
+            record_start, record_end, is_deletion[row] = _locate_record(payload[inner : int(end[row])])
             start[row] = inner + record_start
             end[row] = inner + record_end
     return start, end, is_deletion.astype(np.int64)
 
 
-def _lengths(image: NDArray[np.uint8], at: Ints) -> tuple[Ints, Ints, NDArray[np.bool_]]:
+def _decode_lengths(image: NDArray[np.uint8], at: Ints) -> tuple[Ints, Ints, NDArray[np.bool_]]:
     """Decode the one-byte and two-byte length prefixes at the given offsets.
 
     Returns the content offsets, the lengths, and flags for the rare longer prefixes, which the caller must decode.
@@ -279,34 +289,34 @@ def _lengths(image: NDArray[np.uint8], at: Ints) -> tuple[Ints, Ints, NDArray[np
     return at + 1 + is_long, np.where(is_long, (low & 0x7F) | (high << 7), low), is_long & (high >= 0x80)
 
 
-def _record(event: bytes) -> tuple[int, int, bool]:
+def _locate_record(event: bytes) -> tuple[int, int, bool]:
     """Return the start offset, end offset and deletion flag of the record in one event.
 
     For a deletion, the range covers only the key (field 1), because etcd stores nothing else.
     """
     if event[:1] == bytes([_RECORD_TAG]):
-        size, at = varint(event, 1)
+        size, at = decode_varint(event, 1)
         if at + size != len(event):
-            raise Malformed("an event has unexpected data after its record")
+            raise MalformedProtobuf("an event has unexpected data after its record")
         return at, len(event), False
-    event_fields = dict(fields(event))
+    event_fields = dict(iter_fields(event))
     record = event_fields.get(2)
     if event_fields.get(1) != 1 or not isinstance(record, bytes) or record[:1] != bytes([_KEY_TAG]):
-        raise Malformed("an event is neither a put nor a deletion")
-    size, at = varint(record, 1)
+        raise MalformedProtobuf("an event is neither a put nor a deletion")
+    size, at = decode_varint(record, 1)
     if at + size > len(record):
-        raise Malformed("a deleted key is truncated")
+        raise MalformedProtobuf("a deleted key is truncated")
     start = event.rindex(record)
     return start, start + at + size, True
 
 
-def _numbered(count: int, revision: int, groups: list[tuple[int, int]]) -> tuple[Words, Words, int]:
+def _assign_revisions(count: int, revision: int, groups: list[tuple[int, int]]) -> tuple[UInts, UInts, int]:
     """Return the main revision and sub-revision of each change, and the next unused revision."""
     first = revisions = order = np.arange(count, dtype=np.int64)
     if groups:
         index, size = np.array(groups, dtype=np.int64).T
         if index[-1] + size[-1] > count:
-            raise Malformed("the payload ends in the middle of a revision")
+            raise MalformedProtobuf("the payload ends in the middle of a revision")
         # Within a group, only the first change starts a new revision.
         opened, closed = (np.bincount(at, minlength=count + 2)[:count] for at in (index + 1, index + size))
         is_first = 1 - np.cumsum(opened - closed)
@@ -314,7 +324,7 @@ def _numbered(count: int, revision: int, groups: list[tuple[int, int]]) -> tuple
         revisions = np.cumsum(is_first) - 1
     next_revision = revision + (int(revisions[-1]) + 1 if count else 0)
     if next_revision >> 64:
-        raise Malformed("the revision number overflows 64 bits")
+        raise MalformedProtobuf("the revision number overflows 64 bits")
     return revisions.astype(np.uint64) + np.uint64(revision), (order - first).astype(np.uint64), next_revision
 
 
@@ -324,27 +334,27 @@ class PayloadWriter:
     def __init__(self) -> None:
         self.changes = 0
         self.size_bytes = 0
-        self._received = 0
+        self._received_ms = 0
         self._parts: list[bytes] = []
 
-    def lease(self, lease_id: int, granted_seconds: int) -> None:
+    def add_lease(self, lease_id: int, granted_seconds: int) -> None:
         """Add a lease that later events refer to."""
-        self._add(encoded_field(_LEASE, encoded_field(1, lease_id) + encoded_field(2, granted_seconds)))
+        self._add(encode_field(_LEASE, encode_field(1, lease_id) + encode_field(2, granted_seconds)))
 
-    def revision(self, events: list[bytes], *, received_ms: int) -> None:
+    def add_revision(self, events: list[bytes], *, received_ms: int) -> None:
         """Add one revision. `events` are serialized `mvccpb.Event` messages without `prev_kv`."""
-        if received_ms != self._received:
-            self._received = received_ms
-            self._add(encoded_field(_RECEIVED, received_ms))
+        if received_ms != self._received_ms:
+            self._received_ms = received_ms
+            self._add(encode_field(_RECEIVED, received_ms))
         if len(events) > 1:
-            self._add(encoded_field(_GROUP, len(events)))
+            self._add(encode_field(_GROUP, len(events)))
         for event in events:
             size = len(event)
             # The common two-byte length is encoded inline, because a call per event would double the time spent here.
             if 0x80 <= size < 0x4000:
                 head = bytes((_EVENT_TAG, size & 0x7F | 0x80, size >> 7))
             else:
-                head = bytes((_EVENT_TAG,)) + encoded_varint(size)
+                head = bytes((_EVENT_TAG,)) + encode_varint(size)
             self._parts += (head, event)
             self.size_bytes += len(head) + size
         self.changes += len(events)

@@ -15,23 +15,30 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from itertools import pairwise
 
-from etcd_dr.domain.changes.change_log import STILL_RECORDED, ChangeLog, Covered, Segment, SegmentName, Span
-from etcd_dr.domain.changes.retention import KeptLog
-from etcd_dr.domain.clock_skew import is_ahead
+from etcd_dr.domain.changes.change_log import (
+    MAX_ACTIVE_LOG_AGE,
+    ChangeLog,
+    LogSpan,
+    RecoveryWindow,
+    Segment,
+    SegmentName,
+)
+from etcd_dr.domain.changes.retention import RetainedLog
+from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.protobuf import encoded_field, message_of
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.manifest import LateTime
-from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.protobuf import encode_field, parse_protobuf
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.manifest import LatePeriod
+from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
 
-IDLE_MARK = timedelta(minutes=1)
+IDLE_SEGMENT_INTERVAL = timedelta(minutes=1)
 """How often an empty segment is stored while the cluster is idle."""
 
-_BEHIND_INTERVALS = 6
-_LATE_AT_LEAST = timedelta(seconds=30)
-_PATIENCE = timedelta(seconds=30)
+_MAX_LAG_INTERVALS = 6
+_MIN_LATE_DELAY = timedelta(seconds=30)
+_FAILURE_GRACE_PERIOD = timedelta(seconds=30)
 """Failures shorter than this are not reported, because a retry usually resolves them."""
 
 
@@ -46,14 +53,14 @@ class RecordingState:
     waiting_bytes: int = 0
     """The size of the changes that are buffered on the local disk."""
     failure: Failure | None = None
-    gap: Gap | None = None
+    gap: RecordingGap | None = None
     """The most recent gap in the change log."""
-    stretch: SnapshotId | None = None
+    recording_id: SnapshotId | None = None
     """The ID of the active recording, if there is one."""
 
 
 @dataclass(frozen=True, slots=True)
-class Gap:
+class RecordingGap:
     """A period without point-in-time recovery. `until` is None until recording resumes."""
 
     since: datetime
@@ -75,7 +82,7 @@ class RecordedEnd:
     last_change: str | None = None
 
 
-def last_change_of(events: Sequence[bytes]) -> str | None:
+def fingerprint_revision(events: Sequence[bytes]) -> str | None:
     """Return a fingerprint that distinguishes a revision from the same revision number in another history.
 
     Deletions are skipped, because compaction removes them even at the compact revision. The result is None if all
@@ -85,31 +92,33 @@ def last_change_of(events: Sequence[bytes]) -> str | None:
     digest = hashlib.sha256()
     has_put = False
     for event in events:
-        message = message_of(event)
+        message = parse_protobuf(event)
         if 1 not in message.integers:  # A put has no type field.
-            record = message_of(message.texts[2])
-            digest.update(hashlib.sha256(record.texts[1]).digest()[:1])
+            record = parse_protobuf(message.byte_strings[2])
+            digest.update(hashlib.sha256(record.byte_strings[1]).digest()[:1])
             for number in (2, 3, 4):
-                digest.update(encoded_field(number, record.integers[number]))
+                digest.update(encode_field(number, record.integers[number]))
             has_put = True
     return digest.hexdigest() if has_put else None
 
 
-def covered_times(
+def current_recovery_windows(
     log: ChangeLog, snapshots: Sequence[Snapshot], *, recording: RecordingState | None = None
-) -> tuple[Covered, ...]:
+) -> tuple[RecoveryWindow, ...]:
     """Return the recovery windows, including the recorder's latest progress. `snapshots` are ordered oldest first."""
-    return (log if recording is None else _with_recorded(log, snapshots, recording)).covered(snapshots)
+    return (log if recording is None else _with_progress(log, snapshots, recording)).recovery_windows(snapshots)
 
 
-def _with_recorded(log: ChangeLog, snapshots: Sequence[Snapshot], recording: RecordingState) -> ChangeLog:
+def _with_progress(log: ChangeLog, snapshots: Sequence[Snapshot], recording: RecordingState) -> ChangeLog:
     """Extend the log with a synthetic segment for the changes that were stored since the log was listed."""
-    recording_id = recording.stretch
+    recording_id = recording.recording_id
     until = recording.covered_until
     base = next((snapshot for snapshot in snapshots if snapshot.id == recording_id), None)
     if recording_id is None or until is None:
         return log
-    last = max((span for span in log.spans if span.stretch == recording_id), key=lambda span: span.until, default=None)
+    last = max(
+        (span for span in log.spans if span.recording_id == recording_id), key=lambda span: span.until, default=None
+    )
     if last is not None:
         end = last.segments[-1].name
         reached = end.last
@@ -122,7 +131,7 @@ def _with_recorded(log: ChangeLog, snapshots: Sequence[Snapshot], recording: Rec
     if until <= since or recording.revision < reached:
         return log
     newer = Segment(recording_id, SegmentName(reached + 1, recording.revision, since, until), 0)
-    span = replace(last, segments=(*last.segments, newer)) if last is not None else Span(recording_id, (newer,))
+    span = replace(last, segments=(*last.segments, newer)) if last is not None else LogSpan(recording_id, (newer,))
     return ChangeLog((*(other for other in log.spans if other is not last), span))
 
 
@@ -138,7 +147,7 @@ class ComparedSnapshot:
     recorded_after: int | None = None
 
 
-def compared_times(snapshots: Iterable[ComparedSnapshot]) -> tuple[tuple[datetime, datetime], ...]:
+def confirmed_periods(snapshots: Iterable[ComparedSnapshot]) -> tuple[tuple[datetime, datetime], ...]:
     """Return the periods in which snapshot comparisons confirmed a gapless change log, oldest first."""
     in_order = sorted(snapshots, key=lambda snapshot: snapshot.taken_at)
     periods = list[tuple[datetime, datetime]]()
@@ -155,7 +164,7 @@ def compared_times(snapshots: Iterable[ComparedSnapshot]) -> tuple[tuple[datetim
 
 
 @dataclass(frozen=True, slots=True)
-class RecordingTerms:
+class RecordingSettings:
     """The settings from `clusters[].changes` in the configuration."""
 
     is_enabled: bool = False
@@ -164,61 +173,61 @@ class RecordingTerms:
     max_waiting_bytes: int = 1 << 30
 
     @property
-    def behind_after(self) -> timedelta:
+    def max_lag(self) -> timedelta:
         """The age of the log's end beyond which recording is reported as lagging."""
-        return max(_BEHIND_INTERVALS * self.interval, STILL_RECORDED)
+        return max(_MAX_LAG_INTERVALS * self.interval, MAX_ACTIVE_LOG_AGE)
 
     @property
     def late_after(self) -> timedelta:
         """The upload delay beyond which a period counts as not recorded."""
-        return max(2 * self.interval, _LATE_AT_LEAST)
+        return max(2 * self.interval, _MIN_LATE_DELAY)
 
 
 @dataclass(frozen=True, slots=True)
-class KnownChanges:
+class ChangeLogStatus:
     """The coverage and health of a cluster's change log as of `observed_at`."""
 
-    terms: RecordingTerms
-    seen_at: datetime
-    times: tuple[Covered, ...] = ()
+    settings: RecordingSettings
+    observed_at: datetime
+    windows: tuple[RecoveryWindow, ...] = ()
     recording: RecordingState | None = None
     """The recorder's state, or None if this process is not the recorder."""
     compared: Snapshot | None = None
     """The newest snapshot that was compared with the log."""
-    compared_times: tuple[tuple[datetime, datetime], ...] = ()
+    confirmed_periods: tuple[tuple[datetime, datetime], ...] = ()
     """The periods in which snapshot comparisons confirmed that changes were recorded."""
-    late: tuple[LateTime, ...] = ()
-    forgotten: tuple[datetime, datetime] | None = None
+    late: tuple[LatePeriod, ...] = ()
+    pruned_period: tuple[datetime, datetime] | None = None
     """A period that the log may have covered before retention removed its segments."""
-    kept: KeptLog | None = None
+    retained: RetainedLog | None = None
     """The stored log and its retention period, or None if recording is disabled or the log is unknown."""
-    unread: Failure | None = None
+    listing_failure: Failure | None = None
     """The error from the last attempt to list the log. If it is set, the coverage is out of date."""
 
     @property
     def recorded(self) -> list[tuple[datetime, datetime]]:
         """The periods in which changes reached the store promptly, even if they were since pruned. They may overlap."""
-        recorded = [*((window.since, window.until) for window in self.times), *self.compared_times]
+        recorded = [*((window.since, window.until) for window in self.windows), *self.confirmed_periods]
         for late in self.late:
             parts = [((start, min(end, late.since)), (max(start, late.until), end)) for start, end in recorded]
             recorded = [(start, end) for pair in parts for start, end in pair if start < end]
         return sorted(recorded)
 
     @property
-    def newest(self) -> Covered | None:
-        return self.times[-1] if self.times else None
+    def newest(self) -> RecoveryWindow | None:
+        return self.windows[-1] if self.windows else None
 
     @property
     def covered_until(self) -> datetime | None:
-        return self.times[-1].until if self.times else None
+        return self.windows[-1].until if self.windows else None
 
     @property
     def gaps(self) -> tuple[tuple[datetime, datetime], ...]:
         """The periods between the recovery windows, oldest first."""
-        return tuple((before.until, after.since) for before, after in pairwise(self.times))
+        return tuple((before.until, after.since) for before, after in pairwise(self.windows))
 
     @property
-    def is_agreed(self) -> bool | None:
+    def matches_snapshot(self) -> bool | None:
         """Whether the log matched the last snapshot that it was compared with, or None if there was no comparison."""
         changes = self.compared.summary.changes if self.compared is not None else None
         return changes.agrees if changes is not None else None
@@ -226,78 +235,78 @@ class KnownChanges:
     @property
     def age(self) -> timedelta | None:
         """The time since the end of the newest recovery window, or None if there is no window."""
-        return max(self.seen_at - self.times[-1].until, timedelta(0)) if self.times else None
+        return max(self.observed_at - self.windows[-1].until, timedelta(0)) if self.windows else None
 
     @property
     def is_ahead(self) -> bool:
         """Whether the log ends in the future, which means that a clock is wrong and the log's age is unknown."""
-        return self.covered_until is not None and is_ahead(self.covered_until, now=self.seen_at)
+        return self.covered_until is not None and is_in_future(self.covered_until, now=self.observed_at)
 
     @property
     def failure(self) -> Failure | None:
         """The error that prevents this process from recording, if it has outlasted the grace period."""
         failure = self.recording.failure if self.recording is not None else None
-        return failure if self.age is None or self.age > _PATIENCE else None
+        return failure if self.age is None or self.age > _FAILURE_GRACE_PERIOD else None
 
     @property
-    def is_received(self) -> bool:
+    def is_receiving(self) -> bool:
         """Whether this process is receiving changes, even if a store outage forces it to buffer them on disk."""
-        is_started = self.recording is not None and self.recording.stretch is not None
-        return is_started and (self.failure is None or _is_the_store(self.failure))
+        is_started = self.recording is not None and self.recording.recording_id is not None
+        return is_started and (self.failure is None or is_store_failure(self.failure))
 
     @property
-    def goes_on(self) -> bool:
+    def is_active(self) -> bool:
         """Whether changes appear to be recorded without errors or lag."""
-        is_recent = self.age is not None and self.age <= self.terms.behind_after
+        is_recent = self.age is not None and self.age <= self.settings.max_lag
         return is_recent and not self.is_ahead and self.failure is None
 
-    def begins_behind(self, newest: Snapshot) -> bool:
+    def is_starting_from(self, newest: Snapshot) -> bool:
         """Return whether the snapshot is so recent that its first change log segment may not be stored yet."""
-        is_new = self.seen_at - newest.taken_at <= self.terms.behind_after
-        return self.terms.is_enabled and is_new and self.failure is None
+        is_new = self.observed_at - newest.taken_at <= self.settings.max_lag
+        return self.settings.is_enabled and is_new and self.failure is None
 
     @property
-    def idle_for(self) -> timedelta:
+    def idle_allowance(self) -> timedelta:
         """The additional log age to tolerate, because in the store an idle cluster looks like a stopped recorder."""
-        return IDLE_MARK if self.recording is None and self.goes_on else timedelta(0)
+        return IDLE_SEGMENT_INTERVAL if self.recording is None and self.is_active else timedelta(0)
 
 
-def known_changes(
+def change_log_status(
     log: ChangeLog | None,
-    catalogue: Catalogue | None,
-    settings: RecordingTerms,
+    catalog: Catalog | None,
+    settings: RecordingSettings,
     *,
-    seen_at: datetime | None,
+    observed_at: datetime | None,
     now: datetime,
     recording: RecordingState | None = None,
     leader_recording: RecordingState | None = None,
-    unread: Failure | None = None,
-) -> KnownChanges | None:
+    listing_failure: Failure | None = None,
+) -> ChangeLogStatus | None:
     """Return the status of the change log, or None if changes were never recorded.
 
     `observed_at` is when the store was read. `recording` is the progress of this process since then, and
     `leader_recording` is the progress that another replica has published.
     """
-    if catalogue is None or seen_at is None:
+    if catalog is None or observed_at is None:
         return None
     progress = recording or leader_recording
     if not settings.is_enabled and progress is None and (log is None or not log.spans):
         return None
-    verified = [snapshot for snapshot in catalogue.snapshots if snapshot.is_proven]
-    compared = [snapshot for snapshot in catalogue.snapshots if snapshot.summary.changes is not None]
+    verified = [snapshot for snapshot in catalog.snapshots if snapshot.is_verified]
+    compared = [snapshot for snapshot in catalog.snapshots if snapshot.summary.changes is not None]
     comparisons = [snapshot.summary.changes for snapshot in compared if snapshot.summary.changes is not None]
-    is_current = progress is not None and progress.stretch is not None
-    return KnownChanges(
-        terms=settings,
-        seen_at=now if is_current else seen_at,
-        times=covered_times(log or ChangeLog(), catalogue.snapshots, recording=progress),
+    is_current = progress is not None and progress.recording_id is not None
+    return ChangeLogStatus(
+        settings=settings,
+        observed_at=now if is_current else observed_at,
+        windows=current_recovery_windows(log or ChangeLog(), catalog.snapshots, recording=progress),
         recording=recording,
         compared=compared[-1] if compared else None,
-        compared_times=compared_times(map(compared_snapshot, verified)),
+        confirmed_periods=confirmed_periods(map(compared_snapshot, verified)),
         late=tuple(period for comparison in comparisons for period in comparison.late),
-        forgotten=_forgotten(catalogue.snapshots, kept_since=now - settings.keep),
-        kept=KeptLog(log, settings.keep) if log is not None and settings.is_enabled else None,
-        unread=unread,
+        pruned_period=_pruned_period(catalog.snapshots, kept_since=now - settings.keep),
+        retained=RetainedLog(log, settings.keep) if log is not None and settings.is_enabled else None,
+        listing_failure=listing_failure,
     )
 
 
@@ -308,7 +317,7 @@ def compared_snapshot(snapshot: Snapshot) -> ComparedSnapshot:
     return ComparedSnapshot(snapshot.taken_at, snapshot.summary.revision, after)
 
 
-def _forgotten(snapshots: Sequence[Snapshot], *, kept_since: datetime) -> tuple[datetime, datetime] | None:
+def _pruned_period(snapshots: Sequence[Snapshot], *, kept_since: datetime) -> tuple[datetime, datetime] | None:
     """Return the period that may have been recorded but is older than the log's retention period.
 
     It starts at the snapshot that precedes the first snapshot that was compared with the log.
@@ -320,5 +329,5 @@ def _forgotten(snapshots: Sequence[Snapshot], *, kept_since: datetime) -> tuple[
     return (started_at, kept_since) if started_at < kept_since else None
 
 
-def _is_the_store(failure: Failure) -> bool:
+def is_store_failure(failure: Failure) -> bool:
     return failure.code.startswith("store.")

@@ -24,17 +24,17 @@ from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
 from itertools import groupby
 
-from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName, Span
+from etcd_dr.domain.changes.change_log import ChangeLog, LogSpan, Segment, SegmentName
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.new_beginning import newest_good
-from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.snapshots.cluster_reset import newest_good
+from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
-_SETTLED = timedelta(days=1)
+_ORPHAN_GRACE_PERIOD = timedelta(days=1)
 
 
 @dataclass(frozen=True, slots=True)
-class KeptLog:
+class RetainedLog:
     """A cluster's change log and its retention period."""
 
     log: ChangeLog
@@ -45,7 +45,7 @@ class KeptLog:
 class SegmentRemoval:
     """The removable segments of one recording, in order, with a human-readable reason."""
 
-    stretch: SnapshotId
+    recording_id: SnapshotId
     segments: tuple[Segment, ...]
     reason: str
 
@@ -54,7 +54,9 @@ class SegmentRemoval:
         return sum(segment.size_bytes for segment in self.segments)
 
 
-def bases_to_keep(retained: KeptLog, snapshots: Sequence[Snapshot], *, time_zone: tzinfo = UTC) -> Mapping[str, str]:
+def bases_to_keep(
+    retained: RetainedLog, snapshots: Sequence[Snapshot], *, time_zone: tzinfo = UTC
+) -> Mapping[str, str]:
     """Map the ID of each snapshot that the change log needs to a human-readable reason.
 
     `snapshots` must contain all snapshots, oldest first.
@@ -64,25 +66,26 @@ def bases_to_keep(retained: KeptLog, snapshots: Sequence[Snapshot], *, time_zone
         return {}
     since = newest.taken_at - retained.keep
     needed = {
-        snapshot.summary.id: "marks part of the change log as invalid" for snapshot in _refuting(retained, snapshots)
+        snapshot.summary.id: "marks part of the change log as invalid"
+        for snapshot in _mismatched_snapshots(retained, snapshots)
     }
-    for span in retained.log.believing(snapshots).spans:
+    for span in retained.log.without_mismatches(snapshots).spans:
         bases = span.bases(snapshots)
         first = _first_base(span, bases, since)
         if first is None or span.until < since:
             continue
         for day, same_day in groupby(bases[bases.index(first) + 1 :], key=lambda snapshot: _day(snapshot, time_zone)):
             needed.setdefault(
-                _best(list(same_day)).summary.id,
+                _preferred_base(list(same_day)).summary.id,
                 f"base snapshot for point-in-time recovery ({day} and the following day)",
             )
-        window_start = max(since, span.came_by(revision_of(first)))
+        window_start = max(since, span.received_by(revision_of(first)))
         needed[first.summary.id] = f"base snapshot for point-in-time recovery since {window_start:%Y-%m-%d %H:%M} UTC"
     return needed
 
 
 def removable_segments(
-    segments: Iterable[Segment], snapshots: Sequence[Snapshot], *, keep: timedelta, doubtful: Collection[str] = ()
+    segments: Iterable[Segment], snapshots: Sequence[Snapshot], *, keep: timedelta, uncertain_ids: Collection[str] = ()
 ) -> tuple[SegmentRemoval, ...]:
     """Return the segments that can be removed.
 
@@ -107,24 +110,24 @@ def removable_segments(
         if span.until < since and span.last <= revision_of(newest):
             end = span.last + 1
             until = span.until
-        elif first is None or span.came_by(revision_of(first)) > since:
-            if any(name == str(span.stretch) or _is_within(name, span) for name in doubtful):
+        elif first is None or span.received_by(revision_of(first)) > since:
+            if any(name == str(span.recording_id) or _is_within(name, span) for name in uncertain_ids):
                 continue
-            until = min(until, newest.taken_at - _SETTLED)
+            until = min(until, newest.taken_at - _ORPHAN_GRACE_PERIOD)
             reason = "its base snapshot no longer exists"
         removable = tuple(
             segment
             for segment in listed
-            if segment.stretch == span.stretch
+            if segment.recording_id == span.recording_id
             and span.first - 1 <= segment.name.last < end
             and segment.name.until <= until
         )
         if removable:
-            removals.append(SegmentRemoval(span.stretch, removable, reason))
+            removals.append(SegmentRemoval(span.recording_id, removable, reason))
     return tuple(removals)
 
 
-def moments_without(
+def windows_lost_without(
     log: ChangeLog, snapshots: Sequence[Snapshot], deleted_ids: Collection[SnapshotId]
 ) -> tuple[tuple[datetime, datetime], ...]:
     """Return the recovery windows that would be lost by deleting the given snapshots, oldest first.
@@ -132,9 +135,9 @@ def moments_without(
     `snapshots` must contain all snapshots, oldest first.
     """
     remaining = [snapshot for snapshot in snapshots if snapshot.id not in deleted_ids]
-    remaining_windows = [(window.since, window.until) for window in log.covered(remaining)]
+    remaining_windows = [(window.since, window.until) for window in log.recovery_windows(remaining)]
     lost = []
-    for window in log.covered(snapshots):
+    for window in log.recovery_windows(snapshots):
         since = window.since
         for start, end in remaining_windows:
             if start <= window.until and end >= since:
@@ -146,28 +149,28 @@ def moments_without(
     return tuple(lost)
 
 
-def covered_segments(segments: Iterable[Segment]) -> Iterator[tuple[Segment, Segment]]:
+def redundant_segments(segments: Iterable[Segment]) -> Iterator[tuple[Segment, Segment]]:
     """Yield each redundant segment, paired with a segment that contains its entire revision and time range."""
     listed = sorted(segments)
     for span in ChangeLog.of(listed).spans:
         used = set(span.segments)
         end_positions = [(segment.name.last, segment.name.until) for segment in span.segments]
         for segment in listed:
-            if segment.stretch != span.stretch or segment in used:
+            if segment.recording_id != span.recording_id or segment in used:
                 continue
             index = bisect_left(end_positions, (segment.name.last, segment.name.until))
-            if index < len(end_positions) and _has(span.segments[index].name, segment.name):
+            if index < len(end_positions) and _contains(span.segments[index].name, segment.name):
                 yield segment, span.segments[index]
 
 
-def _has(outer: SegmentName, inner: SegmentName) -> bool:
+def _contains(outer: SegmentName, inner: SegmentName) -> bool:
     contains_revisions = outer.first <= inner.first and inner.last <= outer.last
     return contains_revisions and outer.since <= inner.since and inner.until <= outer.until
 
 
-def _refuting(retained: KeptLog, snapshots: Sequence[Snapshot]) -> Iterator[Snapshot]:
+def _mismatched_snapshots(retained: RetainedLog, snapshots: Sequence[Snapshot]) -> Iterator[Snapshot]:
     """Yield the snapshots that mark part of the log as invalid. Deleting them would make that part look valid again."""
-    last_revisions = {str(span.stretch): span.last for span in retained.log.spans}
+    last_revisions = {str(span.recording_id): span.last for span in retained.log.spans}
     for snapshot in snapshots:
         comparison = snapshot.summary.changes
         if (
@@ -178,25 +181,25 @@ def _refuting(retained: KeptLog, snapshots: Sequence[Snapshot]) -> Iterator[Snap
             yield snapshot
 
 
-def _first_base(span: Span, bases: Sequence[Snapshot], since: datetime) -> Snapshot | None:
+def _first_base(span: LogSpan, bases: Sequence[Snapshot], since: datetime) -> Snapshot | None:
     """Return the base snapshot needed to replay the span from `since`. `bases` must be sorted by revision."""
     candidates = [snapshot for snapshot in bases if revision_of(snapshot) < span.last or snapshot.taken_at < span.until]
-    before = [snapshot for snapshot in candidates if span.came_by(revision_of(snapshot)) <= since]
+    before = [snapshot for snapshot in candidates if span.received_by(revision_of(snapshot)) <= since]
     if not before:
         return candidates[0] if candidates else None
-    return _best(before)
+    return _preferred_base(before)
 
 
-def _best(snapshots: Sequence[Snapshot]) -> Snapshot:
+def _preferred_base(snapshots: Sequence[Snapshot]) -> Snapshot:
     """Return the newest verified snapshot, or the newest snapshot if none is verified."""
-    return next((snapshot for snapshot in reversed(snapshots) if snapshot.is_proven), snapshots[-1])
+    return next((snapshot for snapshot in reversed(snapshots) if snapshot.is_verified), snapshots[-1])
 
 
 def _day(snapshot: Snapshot, time_zone: tzinfo) -> str:
     return f"{snapshot.taken_at.astimezone(time_zone):%Y-%m-%d}"
 
 
-def _is_within(name: str, span: Span) -> bool:
+def _is_within(name: str, span: LogSpan) -> bool:
     """Return whether the time in a snapshot ID falls within the span."""
     try:
         return span.since <= SnapshotId.parse(name).taken_at <= span.until

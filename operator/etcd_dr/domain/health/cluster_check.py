@@ -9,16 +9,16 @@ from functools import cached_property
 
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer, EndpointObservation, Observation
-from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, judge_quorum
-from etcd_dr.domain.nodes.platforms import Platform, platform_named
+from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
+from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, evaluate_quorum
+from etcd_dr.domain.nodes.platforms import Platform, get_platform
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.thresholds import Thresholds
 
 
 @dataclass(frozen=True)
-class ClusterRound:
+class ClusterCheck:
     """The data collected by one health check, as input for the cluster rules.
 
     `history` holds the earlier observations, oldest first. Rules that need `history` or `snapshots` report nothing
@@ -34,7 +34,7 @@ class ClusterRound:
     thresholds: Thresholds = field(default_factory=Thresholds)
     snapshots: SnapshotFacts | None = None
     platform: str = ""
-    pods: Answer[StatefulSetReport] = NOT_ASKED
+    pods: ProbeResult[StatefulSetReport] = NOT_PROBED
 
     @cached_property
     def view(self) -> ClusterView:
@@ -50,20 +50,20 @@ class ClusterRound:
         if not self.observation.endpoints:
             return Quorum(QuorumVerdict.NOT_ASKED, "only backups are monitored, because no members are configured")
         is_local_fault = len(local_faults(self.observation)) == len(self.observation.endpoints)
-        doctor_command = "etcd-dr doctor" if self.commands.is_examined else ""
-        return judge_quorum(self.view, is_our_fault=is_local_fault, ask_the_nodes=doctor_command)
+        doctor_command = "etcd-dr doctor" if self.commands.supports_doctor else ""
+        return evaluate_quorum(self.view, is_local_fault=is_local_fault, inspect_command=doctor_command)
 
     @property
     def commands(self) -> Platform:
         """The platform-specific commands to suggest in hints."""
-        return platform_named(self.platform)
+        return get_platform(self.platform)
 
     @property
     def now(self) -> datetime:
         return self.observation.taken_at
 
     @cached_property
-    def past(self) -> Mapping[int, Sequence[tuple[datetime, EndpointObservation]]]:
+    def member_history(self) -> Mapping[int, Sequence[tuple[datetime, EndpointObservation]]]:
         """The timestamped earlier observations of each member, keyed by member ID and ordered oldest first."""
         by_member: dict[int, list[tuple[datetime, EndpointObservation]]] = {}
         for earlier in self.history:
@@ -79,13 +79,13 @@ class ClusterRound:
         This identifies the cluster on Talos, which does not report a cluster ID.
         """
         index = max((status.raft_index for _, status in self.view.statuses), default=0)
-        return snapshot.is_of([row.member.id for row in self.view.listed], raft_index=index, at=self.now)
+        return snapshot.belongs_to([row.member.id for row in self.view.listed], raft_index=index, at=self.now)
 
     def oldest_within(
         self, endpoint: EndpointObservation, window_seconds: float
     ) -> tuple[datetime, EndpointObservation] | None:
         """Return the member's oldest observation within the time window and its timestamp, or None."""
-        for taken_at, earlier in self.past.get(self.view.member_id(endpoint), ()):
+        for taken_at, earlier in self.member_history.get(self.view.member_id(endpoint), ()):
             if (self.now - taken_at).total_seconds() <= window_seconds:
                 return taken_at, earlier
         return None

@@ -8,10 +8,10 @@ from datetime import datetime
 from etcd_dr.domain.cluster import Alarm, Member, quorum_size
 from etcd_dr.domain.findings import Finding
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer, KubernetesStatus
+from etcd_dr.domain.members.observation import NOT_PROBED, KubernetesStatus, ProbeResult
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
-from etcd_dr.domain.members.urls import place_of
-from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.members.urls import url_host_port
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.domain.nodes.talos import TalosReport
@@ -48,13 +48,13 @@ class HostsObservation(ControlPlaneObservation):
         return self.nodes
 
     @property
-    def answering(self) -> tuple[NodeReport, ...]:
-        return tuple(node for node in self.nodes if node.answers)
+    def reachable(self) -> tuple[NodeReport, ...]:
+        return tuple(node for node in self.nodes if node.is_reachable)
 
     @property
     def has_quorum(self) -> bool | None:
         verdict = self.quorum.verdict if self.quorum is not None else QuorumVerdict.CANNOT_TELL
-        return None if verdict is QuorumVerdict.CANNOT_TELL else verdict.is_held
+        return None if verdict is QuorumVerdict.CANNOT_TELL else verdict.has_quorum
 
     @property
     def pods(self) -> StatefulSetReport | None:
@@ -63,9 +63,9 @@ class HostsObservation(ControlPlaneObservation):
 
     @property
     def has_kubelet(self) -> bool:
-        return platform_named(self.platform).has_kubelet
+        return get_platform(self.platform).has_kubelet
 
-    def show_settings(self, node: NodeReport) -> str:
+    def show_settings_command(self, node: NodeReport) -> str:
         """Return a command that shows etcd's startup configuration when run on the node."""
         if node.settings_file:
             return f"cat {node.settings_file}"
@@ -79,9 +79,9 @@ class HostsObservation(ControlPlaneObservation):
         by_id = next((member for member in self.members if member.id == stored_id), None)
         if by_id is not None or node.etcd is None:
             return by_id
-        addresses = {place_of(url) for url in node.etcd.urls("initial-advertise-peer-urls")}
+        addresses = {url_host_port(url) for url in node.etcd.urls("initial-advertise-peer-urls")}
         for member in self.members:
-            if addresses & {place_of(url) for url in member.peer_urls}:
+            if addresses & {url_host_port(url) for url in member.peer_urls}:
                 return member
         return next((member for member in self.members if member.name and member.name == node.etcd.member_name), None)
 
@@ -99,9 +99,9 @@ class TalosObservation(ControlPlaneObservation):
 
     nodes: tuple[TalosReport, ...]
     roles: tuple[str, ...] = ()
-    is_whole: bool = True
-    kubernetes: Answer[KubernetesStatus] = NOT_ASKED
-    silent_workers: tuple[str, ...] = ()
+    is_complete: bool = True
+    kubernetes: ProbeResult[KubernetesStatus] = NOT_PROBED
+    unreachable_workers: tuple[str, ...] = ()
     membership: tuple[Member, ...] = ()
     quorum: Quorum | None = None
     health: tuple[Finding, ...] = ()
@@ -111,8 +111,8 @@ class TalosObservation(ControlPlaneObservation):
         return tuple(node for node in self.nodes if not node.is_worker)
 
     @property
-    def answering(self) -> tuple[TalosReport, ...]:
-        return tuple(node for node in self.control_planes if node.answers)
+    def reachable(self) -> tuple[TalosReport, ...]:
+        return tuple(node for node in self.control_planes if node.is_reachable)
 
     @property
     def has_quorum(self) -> bool | None:
@@ -122,10 +122,10 @@ class TalosObservation(ControlPlaneObservation):
         """
         verdict = self.quorum.verdict if self.quorum is not None else QuorumVerdict.CANNOT_TELL
         if verdict is not QuorumVerdict.CANNOT_TELL:
-            return verdict.is_held
+            return verdict.has_quorum
         services = [node.service("etcd") for node in self.control_planes]
         possibly_running = sum(service is None or service.state == "Running" for service in services)
-        return False if self.is_whole and services and possibly_running < quorum_size(len(services)) else None
+        return False if self.is_complete and services and possibly_running < quorum_size(len(services)) else None
 
     @property
     def listed_alarms(self) -> tuple[Alarm, ...] | None:

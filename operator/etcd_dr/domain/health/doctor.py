@@ -9,14 +9,14 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, fields, replace
 
-from etcd_dr.domain.findings import Code, Finding, Severity, worst_severity
+from etcd_dr.domain.findings import Finding, FindingCode, Severity, worst_severity
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import AccessDenied, Failure, MemberTimeout
 
-_SINGLE = "etcd.single"
-_OF_ETCD = frozenset({"status", "members", "quorum_read", "alarms", "etcd_log"})
-_OF_CONTROL_PLANES = _OF_ETCD | {
+_SINGLE_MEMBER_CODE = "etcd.single"
+_ETCD_PROBES = frozenset({"status", "members", "quorum_read", "alarms", "etcd_log"})
+_CONTROL_PLANE_PROBES = _ETCD_PROBES | {
     "etcd_spec",
     "etcd_volume",
     "data_directory",
@@ -25,17 +25,17 @@ _OF_CONTROL_PLANES = _OF_ETCD | {
     "trustd",
     "controllers_log",
 }
-_FOUND_BY_RULES = frozenset({"kubernetes_authority"})
+_PROBES_COVERED_BY_RULES = frozenset({"kubernetes_authority"})
 
 
-def _now(replacement: str, legacy: Code) -> Code:
+def _superseded_by(replacement: str, legacy: FindingCode) -> FindingCode:
     return replace(legacy, remedy=f"This problem is now reported as {replacement}. {legacy.remedy}")
 
 
-FORMER = (
-    _now(
+LEGACY_CODES = (
+    _superseded_by(
         "`quorum.lost`",
-        Code(
+        FindingCode(
             "etcd.quorum_lost",
             "critical",
             "The API server does not respond, and all etcd requests hang.",
@@ -43,27 +43,27 @@ FORMER = (
             "restore discards all writes after the snapshot.",
         ),
     ),
-    _now(
+    _superseded_by(
         "`quorum.no_tolerance`",
-        Code(
+        FindingCode(
             "etcd.no_tolerance",
             "warning",
             "The cluster works, but one node is down.",
             "Take a snapshot, then repair or replace the node before you make any other change.",
         ),
     ),
-    _now(
+    _superseded_by(
         "`quorum.no_tolerance`",
-        Code(
+        FindingCode(
             "etcd.single",
             "info",
             "The cluster has only one control plane node.",
             "The node's disk holds the only copy of the data. Take frequent snapshots and test a restore.",
         ),
     ),
-    _now(
+    _superseded_by(
         "`leader.several`",
-        Code(
+        FindingCode(
             "etcd.several_leaders",
             "critical",
             "Members report different leaders.",
@@ -71,18 +71,18 @@ FORMER = (
             "clusters, and you must decide which cluster to keep.",
         ),
     ),
-    _now(
+    _superseded_by(
         "`leader.none` (or `member.isolated` if other members have a leader)",
-        Code(
+        FindingCode(
             "etcd.no_leader",
             "warning",
             "etcd is running, but all writes fail.",
             "Check which members are unreachable, and check the network between the members.",
         ),
     ),
-    _now(
+    _superseded_by(
         "`alarm.nospace`, `alarm.corrupt` or `alarm.other`",
-        Code(
+        FindingCode(
             "etcd.alarm",
             "critical",
             "Writes are rejected, for example with `etcdserver: mvcc: database space exceeded`.",
@@ -90,27 +90,27 @@ FORMER = (
             "snapshot from a healthy member and replace the corrupt member.",
         ),
     ),
-    _now(
+    _superseded_by(
         "`member.applied_lag`",
-        Code(
+        FindingCode(
             "etcd.behind",
             "warning",
             "Reads from one member return stale data.",
             "Check the member's disk. etcd-dr does not take snapshots from a lagging member.",
         ),
     ),
-    _now(
+    _superseded_by(
         "`db.near_quota` or `db.fragmented`",
-        Code(
+        FindingCode(
             "etcd.database_size",
             "info, warning",
             "The database is close to its quota, or consists mostly of free space.",
             "Defragment one member at a time, and identify the source of the writes.",
         ),
     ),
-    _now(
+    _superseded_by(
         "`certificate.expired` or `certificate.expiring`",
-        Code(
+        FindingCode(
             "talos.certificate",
             "warning, critical",
             "All requests are suddenly rejected.",
@@ -121,7 +121,7 @@ FORMER = (
     ),
 )
 
-_NAMES: Mapping[str, str] = {
+_LEGACY_NAMES: Mapping[str, str] = {
     "quorum.lost": "etcd.quorum_lost",
     "quorum.no_tolerance": "etcd.no_tolerance",
     "quorum.even_voters": "etcd.member_count",  # This is also the current code for too many members.
@@ -139,25 +139,25 @@ _NAMES: Mapping[str, str] = {
 }
 
 
-def former_name(finding: Finding) -> str | None:
+def legacy_code_for(finding: Finding) -> str | None:
     """Return the finding's legacy code on Talos, or None if it has no legacy code."""
-    name = _NAMES.get(finding.code)
-    return _SINGLE if name == "etcd.no_tolerance" and finding.evidence.get("voters") == 1 else name
+    name = _LEGACY_NAMES.get(finding.code)
+    return _SINGLE_MEMBER_CODE if name == "etcd.no_tolerance" and finding.evidence.get("voters") == 1 else name
 
 
 @dataclass(frozen=True, slots=True)
-class Unseen:
+class FailedProbe:
     """A Talos or Kubernetes API query that failed.
 
     `host` is empty if the failure is not specific to one node, as with a missing Talos role.
     """
 
-    question: str
+    name: str
     host: str
     failure: Failure
 
     def __str__(self) -> str:
-        return f"{self.question}{f' on {self.host}' if self.host else ''}: {self.failure.message}"
+        return f"{self.name}{f' on {self.host}' if self.host else ''}: {self.failure.message}"
 
     @property
     def reason(self) -> str:
@@ -190,37 +190,37 @@ class DoctorReport:
         return self.severity.exit_status
 
     @property
-    def not_looked_at(self) -> tuple[Unseen, ...]:
+    def failed_probes(self) -> tuple[FailedProbe, ...]:
         """The probes that failed on reachable Talos nodes and are not already explained by a finding."""
         if isinstance(self.observation, HostsObservation):
             return ()
-        unique = {str(probe): probe for probe in _unseen(self.observation)}
+        unique = {str(probe): probe for probe in _find_failed_probes(self.observation)}
         return tuple(unique.values())
 
     @property
     def summary(self) -> str:
         """A one-line summary with the most severe finding and the number of reachable nodes."""
         nodes = self.observation.control_planes
-        reachable = self.observation.answering
-        text = f"{len(reachable)} of {count(len(nodes), 'control plane node')} reachable"
+        reachable = self.observation.reachable
+        text = f"{len(reachable)} of {format_count(len(nodes), 'control plane node')} reachable"
         problems = [finding for finding in self.findings if finding.severity.rank > Severity.INFO.rank]
         if problems:
             prefix = f"{problems[0].member}: " if problems[0].member else ""
-            more = f" (and {count(len(problems) - 1, 'more finding')})" if len(problems) > 1 else ""
+            more = f" (and {format_count(len(problems) - 1, 'more finding')})" if len(problems) > 1 else ""
             text = f"{prefix}{problems[0].summary}{more}; {text}"
         return f"{self.severity.upper()} {self.cluster}: {text}"
 
 
-def _unseen(observation: TalosObservation) -> Iterator[Unseen]:
+def _find_failed_probes(observation: TalosObservation) -> Iterator[FailedProbe]:
     for node in observation.nodes:
         service = node.service("etcd")
-        skipped = _FOUND_BY_RULES | (_OF_CONTROL_PLANES if node.is_worker else frozenset())
+        skipped = _PROBES_COVERED_BY_RULES | (_CONTROL_PLANE_PROBES if node.is_worker else frozenset())
         if service is not None and not service.is_healthy:
-            skipped |= _OF_ETCD  # The findings already explain why etcd is not responding.
+            skipped |= _ETCD_PROBES  # The findings already explain why etcd is not responding.
         for probe_name in (field.name for field in fields(node) if field.name not in ("address", *skipped)):
             failure = getattr(node, probe_name).failure
-            if failure is not None and node.answers:
+            if failure is not None and node.is_reachable:
                 is_access_denied = failure.code == AccessDenied.code
-                yield Unseen(probe_name, "" if is_access_denied else node.host, failure)
+                yield FailedProbe(probe_name, "" if is_access_denied else node.host, failure)
     if observation.kubernetes.failure is not None:
-        yield Unseen("kubernetes", "", observation.kubernetes.failure)
+        yield FailedProbe("kubernetes", "", observation.kubernetes.failure)

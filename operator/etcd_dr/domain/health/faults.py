@@ -10,19 +10,19 @@ import ipaddress
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from etcd_dr.domain.findings import Code
+from etcd_dr.domain.findings import FindingCode
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.members.urls import place_of, same_place
-from etcd_dr.domain.nodes.etcd import DataState, Launch
+from etcd_dr.domain.members.urls import same_host_port, url_host_port
+from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 
-_FULL_BYTES = 16 << 20  # With less free space, etcd soon fails to allocate its next WAL file.
+_MIN_FREE_BYTES = 16 << 20  # With less free space, etcd soon fails to allocate its next WAL file.
 _FIRST_REVISION = 1  # The revision of a database that has never been written to.
-ONLY_LOG = "the database is missing, but etcd may be able to rebuild it from the write-ahead log at startup"
+WAL_ONLY_MESSAGE = "the database is missing, but etcd may be able to rebuild it from the write-ahead log at startup"
 
 
 @dataclass(frozen=True, slots=True)
-class Noted:
+class FaultEvidence:
     """A sentence of evidence about a member in a recovery assessment, with the cause that it indicates, if any."""
 
     evidence: str
@@ -38,19 +38,19 @@ class Fault:
     {platform.renew_all}.
     """
 
-    codes: tuple[Code, ...] = ()
+    codes: tuple[FindingCode, ...] = ()
     summary: str = ""
     next_step: str = ""
-    on_talos: str = ""
+    talos_next_step: str = ""
     evidence: str = ""
-    by_hand: str = ""
+    manual_step: str = ""
 
 
 FAULTS: Mapping[Cause, Fault] = {
     # A flag left over from a manual recovery has no effect until the next start, when it removes all other members.
     Cause.FORCES_NEW_CLUSTER: Fault(
         codes=(
-            Code(
+            FindingCode(
                 "etcd.forces_new_cluster",
                 "warning",
                 "After one node reboots, the other members exit with `the member has been permanently removed`.",
@@ -65,15 +65,15 @@ FAULTS: Mapping[Cause, Fault] = {
         next_step=hint(
             "Remove the flag before etcd starts again on this node. To locate the flag, run:", ShellCommand("{show}")
         ),
-        on_talos=hint("Remove the flag before this node reboots:", ShellCommand("{edit}")),
+        talos_next_step=hint("Remove the flag before this node reboots:", ShellCommand("{edit}")),
         evidence="etcd is configured with --force-new-cluster ({place}), so its next start would remove all other "
         "members from the cluster",
-        by_hand="Remove --force-new-cluster from {place}.",
+        manual_step="Remove --force-new-cluster from {place}.",
     ),
     # The files that the process still has open may be the last copy of the data (see `COPY_DELETED_DATABASE`).
     Cause.FILES_GONE: Fault(
         codes=(
-            Code(
+            FindingCode(
                 "data.missing",
                 "critical",
                 "etcd starts with empty data, or waits indefinitely for other members.",
@@ -81,7 +81,7 @@ FAULTS: Mapping[Cause, Fault] = {
                 "mount point. Do not start a member manually on an empty directory.",
                 "The data directory that the manifest or systemd unit specifies.",
             ),
-            Code(
+            FindingCode(
                 "data.damaged",
                 "critical",
                 "The data directory has a database but no WAL, or a WAL but no database.",
@@ -111,7 +111,7 @@ FAULTS: Mapping[Cause, Fault] = {
     ),
     Cause.DISK_FULL: Fault(
         codes=(
-            Code(
+            FindingCode(
                 "disk.full",
                 "warning, critical",
                 "Writes fail and etcd exits.",
@@ -119,7 +119,7 @@ FAULTS: Mapping[Cause, Fault] = {
                 "database.",
                 "The free space on the file system that contains the data directory.",
             ),
-            Code(
+            FindingCode(
                 "disk.inodes",
                 "warning, critical",
                 "Writes fail with `no space left on device`, although `df` shows free space.",
@@ -134,7 +134,7 @@ FAULTS: Mapping[Cause, Fault] = {
             ShellCommand("{look}"),
         ),
         evidence="the data disk on {node} is full ({free} free)",
-        by_hand=hint(
+        manual_step=hint(
             "Free up space on the data disk. Do not modify or delete etcd's files. To find large directories, run:",
             ShellCommand("df -h {directory}"),
             ShellCommand("du -xh --max-depth=2 $(findmnt -no TARGET -T {directory}) | sort -h | tail"),
@@ -142,7 +142,7 @@ FAULTS: Mapping[Cause, Fault] = {
     ),
     Cause.ADDRESS_CHANGED: Fault(
         codes=(
-            Code(
+            FindingCode(
                 "etcd.readdressed",
                 "critical, warning, info",
                 "Members cannot reach each other after the node addresses changed on restart.",
@@ -161,7 +161,7 @@ FAULTS: Mapping[Cause, Fault] = {
             "member list:",
             ShellCommand("etcd-dr recover plan"),
         ),
-        on_talos=hint(
+        talos_next_step=hint(
             "Restore the node's previous address. If that is not possible, replace the member while the cluster has "
             "quorum. If quorum is already lost, plan a recovery:",
             ShellCommand("etcd-dr recover plan"),
@@ -171,7 +171,7 @@ FAULTS: Mapping[Cause, Fault] = {
     ),
     Cause.NO_SPACE: Fault(
         codes=(
-            Code(
+            FindingCode(
                 "alarm.nospace",
                 "critical",
                 "The database has reached its quota, and the cluster rejects all writes.",
@@ -185,7 +185,7 @@ FAULTS: Mapping[Cause, Fault] = {
     # Older releases can raise this alarm incorrectly (etcd-io/etcd#15919, #18274).
     Cause.FALSE_CORRUPT: Fault(
         codes=(
-            Code(
+            FindingCode(
                 "alarm.corrupt",
                 "critical",
                 "etcd detected that the data differs between members.",
@@ -205,11 +205,11 @@ FAULTS: Mapping[Cause, Fault] = {
     # The certificate rules define their own, more specific finding codes.
     Cause.CERTIFICATE_EXPIRED: Fault(
         evidence="the certificate of {source} expired at {ended_at}",
-        by_hand=hint("Renew the certificates.", "{platform.renew_all}"),
+        manual_step=hint("Renew the certificates.", "{platform.renew_all}"),
     ),
     Cause.MANIFEST_WRONG: Fault(
         evidence="the etcd manifest or systemd unit is missing on {node}",
-        by_hand=hint(
+        manual_step=hint(
             "Check the etcd log for configuration or certificate errors, and correct them. To show the "
             "configuration and the log, run:",
             ShellCommand("{platform.start_and_log}"),
@@ -221,18 +221,18 @@ FAULTS: Mapping[Cause, Fault] = {
 }
 
 
-def told(cause: Cause, *, on_talos: bool = False, **facts: object) -> tuple[str, str]:
+def describe_fault(cause: Cause, *, on_talos: bool = False, **facts: object) -> tuple[str, str]:
     """Return the summary and next step that `doctor` shows for a fault, with `facts` filled in."""
     fault = FAULTS[cause]
-    return fault.summary.format(**facts), fill_hint(fault.on_talos if on_talos else fault.next_step, facts)
+    return fault.summary.format(**facts), fill_hint(fault.talos_next_step if on_talos else fault.next_step, facts)
 
 
-def noted(cause: Cause, **facts: object) -> Noted:
+def fault_evidence(cause: Cause, **facts: object) -> FaultEvidence:
     """Return the evidence that a recovery shows for a fault, with `facts` filled in."""
-    return Noted(FAULTS[cause].evidence.format(**facts), cause)
+    return FaultEvidence(FAULTS[cause].evidence.format(**facts), cause)
 
 
-def what_is_damaged(*, has_wal: bool, has_database: bool, unreadable: Sequence[str]) -> str:
+def describe_data_damage(*, has_wal: bool, has_database: bool, unreadable: Sequence[str]) -> str:
     """Describe the damage that prevents etcd from starting, or return an empty string if there is no damage.
 
     A directory with neither a WAL nor a database is empty, not damaged.
@@ -245,14 +245,14 @@ def what_is_damaged(*, has_wal: bool, has_database: bool, unreadable: Sequence[s
     return "; ".join(damage)
 
 
-def has_only_its_log(data: DataState | None) -> bool:
+def has_only_wal(data: DataState | None) -> bool:
     """Return whether the database is missing but a readable WAL remains."""
-    if data is None or data.is_held_open:
+    if data is None or data.has_deleted_open_files:
         return False
     return data.has_wal and data.database_bytes is None and data.cluster_id is not None
 
 
-def is_below_mount_point(data: DataState) -> bool:
+def is_bare_mount_point(data: DataState) -> bool:
     """Return whether the directory looks like the bare mount point of an unmounted data disk.
 
     Such a directory is empty or contains a newly bootstrapped database.
@@ -260,13 +260,13 @@ def is_below_mount_point(data: DataState) -> bool:
     return data.is_empty or (data.peek is not None and data.peek.revision <= _FIRST_REVISION)
 
 
-def is_full(*, free_bytes: int | None, free_inodes: int | None) -> bool:
+def is_disk_full(*, free_bytes: int | None, free_inodes: int | None) -> bool:
     """Return whether the disk is full or nearly full. Unknown (None) values are ignored."""
-    return (free_bytes is not None and free_bytes < _FULL_BYTES) or free_inodes == 0
+    return (free_bytes is not None and free_bytes < _MIN_FREE_BYTES) or free_inodes == 0
 
 
-def sought_in_vain(
-    launch: Launch, data: DataState | None, *, listed: Sequence[str] | None, addresses: frozenset[str]
+def stale_peer_urls(
+    launch: LaunchConfig, data: DataState | None, *, listed: Sequence[str] | None, addresses: frozenset[str]
 ) -> tuple[str, ...]:
     """Return a member's registered peer URLs if none of them can reach its node.
 
@@ -277,14 +277,14 @@ def sought_in_vain(
     if listed is None and data is not None and data.peek is not None:
         listed = data.peek.peer_urls.get(data.member_id or 0)
     registered = tuple(listed or ())
-    if not launch.peer_urls or any(same_place(old, new) for old in registered for new in launch.peer_urls):
+    if not launch.peer_urls or any(same_host_port(old, new) for old in registered for new in launch.peer_urls):
         return ()
-    return registered if all(_is_elsewhere(url, addresses, launch) for url in registered) else ()
+    return registered if all(_is_stale_url(url, addresses, launch) for url in registered) else ()
 
 
-def _is_elsewhere(url: str, addresses: frozenset[str], launch: Launch) -> bool:
-    host, port = place_of(url)
-    if launch.peer_listeners and port not in {place_of(listener)[1] for listener in launch.peer_listeners}:
+def _is_stale_url(url: str, addresses: frozenset[str], launch: LaunchConfig) -> bool:
+    host, port = url_host_port(url)
+    if launch.peer_listeners and port not in {url_host_port(listener)[1] for listener in launch.peer_listeners}:
         return True
     try:
         return bool(addresses) and str(ipaddress.ip_address(host)) not in addresses

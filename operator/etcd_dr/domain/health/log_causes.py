@@ -20,9 +20,9 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from etcd_dr.domain.findings import Code
-from etcd_dr.domain.health.log_times import last_time, lines_since
-from etcd_dr.domain.text import one_line
+from etcd_dr.domain.findings import FindingCode
+from etcd_dr.domain.health.log_times import last_log_time, lines_since
+from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.hints import ShellCommand, hint
 
 # Sources: embed/etcd.go (print), etcdmain/etcd.go in 3.4, and pkg/osutil/interrupt_unix.go (HandleInterrupts).
@@ -34,27 +34,27 @@ SERVED = re.compile(r"ready to serve client requests|serving (insecure )?client 
 # Matches zap's fatal levels, Go runtime crashes (with an optional journal or container runtime prefix), and capnslog's
 # critical level in etcd 3.4.
 _FATAL = re.compile(r'"level":"(fatal|panic)"|^(\d{4}-\S+ (std(out|err) [FP] )?)?(panic|fatal error): | C \| ')
-_LONGEST_LINE = 300
+_MAX_LINE_LENGTH = 300
 # The minimum time window for counting recurring messages.
-_COUNTED = timedelta(minutes=5)
+_MIN_COUNT_WINDOW = timedelta(minutes=5)
 # The kubelet backs off for up to five minutes, and etcd then needs some time to fail again.
-_STARTED_AGAIN = timedelta(minutes=10)
+_RESTART_WINDOW = timedelta(minutes=10)
 # Matches the specific reason for rejecting a certificate (crypto/x509, verify.go). The remote side sees only a generic
 # error.
-_REASON = re.compile(r"x509: |expired certificate", re.IGNORECASE)
+_CERTIFICATE_ERROR = re.compile(r"x509: |expired certificate", re.IGNORECASE)
 # Excludes operating system errors that can occur even if the file is intact.
-_SOUND_FILE = (
+_NOT_OS_ERROR = (
     r"(?!.*(no space left|quota exceeded|file too large|permission denied|read-only file system|too many open files"
     r"|cannot allocate memory))"
 )
-_KEEP = hint(
+_PRESERVE_DATA_HINT = hint(
     "Do not modify the data directory. Plan a recovery, which moves the data aside before replacing it:",
     ShellCommand("etcd-dr recover plan"),
 )
 # Rejecting a client's certificate does not stop a member (embed/config_logging.go).
-_OF_OTHERS = re.compile("rejected connection.*(bad certificate|unknown (certificate )?authority)", re.IGNORECASE)
-_MOST_LINES = 3
-_LAST_LINES = 6
+_CLIENT_REJECTED = re.compile("rejected connection.*(bad certificate|unknown (certificate )?authority)", re.IGNORECASE)
+_MAX_MATCHED_LINES = 3
+_EXCERPT_LINES = 6
 _CRASH = re.compile(r"panic: |fatal error: ")
 """Matches the line that precedes a Go stack trace. The trace itself is too long to show in full."""
 
@@ -82,23 +82,23 @@ class Cause(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Consequence:
+class RecoveryImpact:
     """The effect of a log match on recovery planning. With the default values, the match is only informational."""
 
     cause: Cause = Cause.NONE
     is_damage: bool = False
     is_removed: bool = False
-    spoils_database: bool = False
+    is_database_damage: bool = False
 
 
-_WRONG_START = Consequence(Cause.MANIFEST_WRONG)
+_MISCONFIGURED = RecoveryImpact(Cause.MANIFEST_WRONG)
 SLOW_DISK = (
     "Another process is writing to the disk, or the disk is too slow for etcd. An fsync should take less than 10 ms."
 )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class LogCause(Code):
+class LogCause(FindingCode):
     """A finding that is detected by matching a case-insensitive pattern against log lines."""
 
     checked: str = "The end of the etcd log, read from the container's log files, crictl or the journal."
@@ -107,50 +107,54 @@ class LogCause(Code):
     """A clause that completes the sentence "the etcd log shows that"."""
     next_step: str
     """A hint template. It can contain placeholders for node commands, such as {flags} and {df}."""
-    on_talos: str = ""
+    talos_next_step: str = ""
     """The hint that replaces `next_step` on Talos, if any."""
-    while_running: bool = False
+    applies_while_running: bool = False
     """Whether the problem can affect a running member. If not, it is resolved once etcd serves clients."""
-    at_least: int = 1
+    min_matches: int = 1
     repeated_within: timedelta | None = timedelta(minutes=5)
     """The maximum interval between messages while the problem persists, or None if it is logged only once."""
-    ends: str = ""
+    resolved_pattern: str = ""
     """A pattern for messages that show that the problem is resolved."""
-    vague: str = ""
+    ambiguous_pattern: str = ""
     """A pattern for ambiguous messages, which are ignored if the log has a more specific certificate error."""
-    for_recovery: Consequence | None = None
+    recovery_impact: RecoveryImpact | None = None
     """The effect on recovery planning, or None if recoveries ignore this problem."""
 
-    def counting(self, log: Sequence[str], *, read_at: datetime | None = None, runs: bool = False) -> Sequence[str]:
+    def relevant_lines(
+        self, log: Sequence[str], *, read_at: datetime | None = None, is_running: bool = False
+    ) -> Sequence[str]:
         """Return the trailing log lines in which a match indicates a current problem.
 
         A problem is resolved by a resolution message, by a successful start, or when its message stops recurring.
         `read_at` is the node's time when the log was read. If it is None, timestamps are ignored. The age of a message
         is measured from `read_at` if the process is running, and from the last log entry otherwise.
         """
-        if self.ends:
-            log = _after_last(re.compile(self.ends, re.IGNORECASE), log)
-        if not self.while_running:
+        if self.resolved_pattern:
+            log = _after_last(re.compile(self.resolved_pattern, re.IGNORECASE), log)
+        if not self.applies_while_running:
             log = _after_last(SERVED, log)
-        if read_at is None or self.repeated_within is None or not any(map(self.names, log)):
+        if read_at is None or self.repeated_within is None or not any(map(self.matches, log)):
             return log
-        window = self.repeated_within if runs else max(self.repeated_within, _STARTED_AGAIN)
-        until = read_at if runs else last_time(log, read_at=read_at)
+        window = self.repeated_within if is_running else max(self.repeated_within, _RESTART_WINDOW)
+        until = read_at if is_running else last_log_time(log, read_at=read_at)
         if until is None:
             return log
-        if not any(map(self.names, lines_since(log, until - window, read_at=read_at))):
+        if not any(map(self.matches, lines_since(log, until - window, read_at=read_at))):
             return ()
-        return lines_since(log, until - max(window, _COUNTED), read_at=read_at)
+        return lines_since(log, until - max(window, _MIN_COUNT_WINDOW), read_at=read_at)
 
-    def lines_of(self, log: Sequence[str], *, read_at: datetime | None = None, runs: bool = False) -> list[str]:
+    def matching_lines(
+        self, log: Sequence[str], *, read_at: datetime | None = None, is_running: bool = False
+    ) -> list[str]:
         """Return the relevant lines that match the pattern, or an empty list if there are fewer than `min_matches`."""
-        log = self.counting(log, read_at=read_at, runs=runs)
-        matches = list(filter(self.names, log))
-        if self.vague and any(_REASON.search(line) for line in log):
-            matches = [line for line in matches if not re.search(self.vague, line, re.IGNORECASE)]
-        return matches if len(matches) >= self.at_least else []
+        log = self.relevant_lines(log, read_at=read_at, is_running=is_running)
+        matches = list(filter(self.matches, log))
+        if self.ambiguous_pattern and any(_CERTIFICATE_ERROR.search(line) for line in log):
+            matches = [line for line in matches if not re.search(self.ambiguous_pattern, line, re.IGNORECASE)]
+        return matches if len(matches) >= self.min_matches else []
 
-    def names(self, line: str) -> bool:
+    def matches(self, line: str) -> bool:
         return re.search(self.pattern, line, re.IGNORECASE) is not None
 
 
@@ -169,7 +173,7 @@ CAUSES: tuple[LogCause, ...] = (
             "Then rejoin the member with an empty data directory:",
             ShellCommand("etcd-dr recover plan"),
         ),
-        for_recovery=Consequence(is_removed=True),
+        recovery_impact=RecoveryImpact(is_removed=True),
     ),
     # rafthttp/http.go, errClusterIDMismatch
     LogCause(
@@ -186,8 +190,8 @@ CAUSES: tuple[LogCause, ...] = (
             ShellCommand("etcd-dr members"),
             ShellCommand("etcd-dr recover plan"),
         ),
-        while_running=True,
-        for_recovery=Consequence(),
+        applies_while_running=True,
+        recovery_impact=RecoveryImpact(),
     ),
     # Sources: bbolt freelist.go and db.go, bbolt#335 and etcd-io/etcd#18642. A truncated file causes a memory fault,
     # and a corrupt page causes an out-of-range index.
@@ -206,10 +210,10 @@ CAUSES: tuple[LogCause, ...] = (
         next_step=hint(
             "Restarting etcd does not help. If the other members have quorum, this member can be replaced without "
             "data loss.",
-            _KEEP,
+            _PRESERVE_DATA_HINT,
         ),
         repeated_within=None,
-        for_recovery=Consequence(is_damage=True, spoils_database=True),
+        recovery_impact=RecoveryImpact(is_damage=True, is_database_damage=True),
     ),
     # Sources: wal/wal.go, wal/decoder.go and raft/log.go. A WAL without its first record has no member ID
     # (raft/raft.go, validate). etcd 3.7 crashes before that check, so the only sign is the zero cluster ID that
@@ -221,14 +225,15 @@ CAUSES: tuple[LogCause, ...] = (
         "WAL files are damaged or were deleted. If the cluster has quorum, replace the member.",
         pattern=r"(?<!snap: )crc mismatch|wal: (file not found|max entry size|slice bounds)|cannot use none as id"
         r'|restarting local member","cluster-id":"0"'
-        rf"|(failed to (open|read) WAL|(open|read) wal error){_SOUND_FILE}"
+        rf"|(failed to (open|read) WAL|(open|read) wal error){_NOT_OS_ERROR}"
         r"|tocommit\(\d+\) is out of range|\.wal: (no such file|file does not exist)",
         summary="the write-ahead log is missing, incomplete or damaged",
         next_step=hint(
-            "Restarting etcd does not help. Do not delete WAL files, because that makes the damage worse.", _KEEP
+            "Restarting etcd does not help. Do not delete WAL files, because that makes the damage worse.",
+            _PRESERVE_DATA_HINT,
         ),
         repeated_within=None,
-        for_recovery=Consequence(is_damage=True),
+        recovery_impact=RecoveryImpact(is_damage=True),
     ),
     # etcdserver/storage/backend.go, recoverSnapshotBackend
     LogCause(
@@ -240,9 +245,9 @@ CAUSES: tuple[LogCause, ...] = (
         pattern=r"failed to (find|recover).*(database|backend).*snapshot|recovering backend from snapshot error"
         r"|no available snapshot",
         summary="the database does not match the write-ahead log",
-        next_step=hint("Part of the data directory was deleted or copied from another location.", _KEEP),
+        next_step=hint("Part of the data directory was deleted or copied from another location.", _PRESERVE_DATA_HINT),
         repeated_within=None,
-        for_recovery=Consequence(is_damage=True),
+        recovery_impact=RecoveryImpact(is_damage=True),
     ),
     # etcdserver/bootstrap.go, bootstrapNewClusterNoWAL
     LogCause(
@@ -278,8 +283,8 @@ CAUSES: tuple[LogCause, ...] = (
             ShellCommand("etcd-dr members"),
             ShellCommand("{flags}"),
         ),
-        vague="could not retrieve cluster information",
-        for_recovery=_WRONG_START,
+        ambiguous_pattern="could not retrieve cluster information",
+        recovery_impact=_MISCONFIGURED,
     ),
     # etcdmain/config.go and etcd.go; embed/config.go, Validate
     LogCause(
@@ -295,7 +300,7 @@ CAUSES: tuple[LogCause, ...] = (
             "environment variable. Check the configuration for recent changes:",
             ShellCommand("{flags}"),
         ),
-        for_recovery=_WRONG_START,
+        recovery_impact=_MISCONFIGURED,
     ),
     # etcdserver/apply_v2.go, v2ToV3Request, and bootstrap.go, recoverSnapshot; apply.go of 3.7.0 to 3.7.3
     LogCause(
@@ -311,7 +316,7 @@ CAUSES: tuple[LogCause, ...] = (
             ShellCommand("etcd-dr upgrade back"),
             "Before you retry the upgrade, follow the steps in `etcd-dr docs upgrade-etcd`.",
         ),
-        for_recovery=_WRONG_START,
+        recovery_impact=_MISCONFIGURED,
     ),
     # Source: etcdserver/api/membership/cluster.go (RemoveMember, and ValidateMaxLearnerConfig at startup).
     LogCause(
@@ -328,7 +333,7 @@ CAUSES: tuple[LogCause, ...] = (
             "from the existing data:",
             ShellCommand("etcd-dr recover plan"),
         ),
-        for_recovery=_WRONG_START,
+        recovery_impact=_MISCONFIGURED,
     ),
     # api/membership/downgrade.go, mustDetectDowngrade
     LogCause(
@@ -344,7 +349,7 @@ CAUSES: tuple[LogCause, ...] = (
             "downgrade and start this member:",
             ShellCommand("etcd-dr docs EtcdDRFindingCritical"),
         ),
-        for_recovery=_WRONG_START,
+        recovery_impact=_MISCONFIGURED,
     ),
     # Sources: etcdserver/version (decideClusterVersion, mustDetectDowngrade) and storage/schema
     # (schemaChangesForVersion). The schema check fails if etcd 3.6 opens a database that 3.7 has written to.
@@ -363,7 +368,7 @@ CAUSES: tuple[LogCause, ...] = (
             "which image or binary is configured:",
             ShellCommand("{flags}"),
         ),
-        for_recovery=_WRONG_START,
+        recovery_impact=_MISCONFIGURED,
     ),
     # "etcdserver: permission denied" is excluded, because it is a response to an unauthorized client. etcd 3.4 logs
     # "error listing data dir" without a reason (etcdmain/etcd.go, identifyDataDir).
@@ -380,7 +385,7 @@ CAUSES: tuple[LogCause, ...] = (
             "mode 0700. If the file system has become read-only, check `dmesg` for errors. Check the owner and mode:",
             ShellCommand("{ls}"),
         ),
-        for_recovery=_WRONG_START,
+        recovery_impact=_MISCONFIGURED,
     ),
     LogCause(
         "log.address",
@@ -393,7 +398,7 @@ CAUSES: tuple[LogCause, ...] = (
             "An old etcd process is still running, or the node's address has changed. Check the node's network state:",
             ShellCommand("{ports}"),
         ),
-        for_recovery=_WRONG_START,
+        recovery_impact=_MISCONFIGURED,
     ),
     LogCause(
         "log.disk_full",
@@ -407,7 +412,7 @@ CAUSES: tuple[LogCause, ...] = (
             "starts automatically when space is available. Check the disk usage:",
             ShellCommand("{df}"),
         ),
-        for_recovery=Consequence(Cause.DISK_FULL),
+        recovery_impact=RecoveryImpact(Cause.DISK_FULL),
     ),
     # Sources: etcdserver/server.go and apply.go. The log messages differ from the error that clients receive. Since
     # 3.6, a member logs the alarm only if a committed entry exceeds the quota, and it never logs the disarm.
@@ -426,10 +431,10 @@ CAUSES: tuple[LogCause, ...] = (
             "Alternatively, run the steps manually:",
             ShellCommand("{make_room}"),
         ),
-        while_running=True,
+        applies_while_running=True,
         repeated_within=None,
-        ends=r"alarm disarmed.*NOSPACE|finished defragmenting",
-        for_recovery=Consequence(Cause.NO_SPACE),
+        resolved_pattern=r"alarm disarmed.*NOSPACE|finished defragmenting",
+        recovery_impact=RecoveryImpact(Cause.NO_SPACE),
     ),
     # crypto/x509
     LogCause(
@@ -447,11 +452,11 @@ CAUSES: tuple[LogCause, ...] = (
             "command and then restart kube-apiserver:",
             ShellCommand("kubeadm certs renew all"),
         ),
-        on_talos=hint(
+        talos_next_step=hint(
             "Talos renews these certificates automatically, so check the node's clock first:", ShellCommand("{time}")
         ),
-        while_running=True,
-        for_recovery=Consequence(Cause.CERTIFICATE_EXPIRED),
+        applies_while_running=True,
+        recovery_impact=RecoveryImpact(Cause.CERTIFICATE_EXPIRED),
     ),
     LogCause(
         "log.certificate_name",
@@ -468,14 +473,14 @@ CAUSES: tuple[LogCause, ...] = (
             ShellCommand("kubeadm init phase certs etcd-server"),
             ShellCommand("kubeadm init phase certs etcd-peer"),
         ),
-        on_talos=hint(
+        talos_next_step=hint(
             "Talos reissues the certificates for the node's addresses at boot. Check the addresses:",
             ShellCommand("{ports}"),
             "Then reboot the node:",
             ShellCommand("{reboot}"),
         ),
-        while_running=True,
-        for_recovery=_WRONG_START,
+        applies_while_running=True,
+        recovery_impact=_MISCONFIGURED,
     ),
     # The side whose certificate is rejected receives only "bad certificate" (crypto/tls, alert.go).
     LogCause(
@@ -491,15 +496,15 @@ CAUSES: tuple[LogCause, ...] = (
             ShellCommand("{certs}"),
             ShellCommand("{ca}"),
         ),
-        on_talos=hint(
+        talos_next_step=hint(
             "cluster.etcd.ca must be identical in the machine configuration of all control plane nodes. One node "
             "has the secrets of another cluster. Compare the issuer on every node:",
             ShellCommand("{ca}"),
         ),
-        while_running=True,
-        at_least=2,
-        vague="bad certificate",
-        for_recovery=_WRONG_START,
+        applies_while_running=True,
+        min_matches=2,
+        ambiguous_pattern="bad certificate",
+        recovery_impact=_MISCONFIGURED,
     ),
     # The "tls:" errors indicate a file that exists but has invalid contents (crypto/tls, tls.go, X509KeyPair).
     LogCause(
@@ -517,7 +522,7 @@ CAUSES: tuple[LogCause, ...] = (
             "companion files, run:",
             ShellCommand("etcd-dr snapshot fetch --companions NEW-DIRECTORY"),
         ),
-        for_recovery=_WRONG_START,
+        recovery_impact=_MISCONFIGURED,
     ),
     # rafthttp/probing_status.go
     LogCause(
@@ -531,7 +536,7 @@ CAUSES: tuple[LogCause, ...] = (
             "Configure the same time servers on all nodes. Check the time synchronization on this node:",
             ShellCommand("{time}"),
         ),
-        while_running=True,
+        applies_while_running=True,
     ),
     # Sources: wal/wal.go (syncFile), etcdserver/util.go and etcdserver/raft.go. Failed reads are excluded, because they
     # were waiting for quorum rather than for the disk.
@@ -544,8 +549,8 @@ CAUSES: tuple[LogCause, ...] = (
         r'|^(?!.*(ReadIndex response |"error":"|with result "error:)).*took too long',
         summary="disk operations are frequently slow",
         next_step=hint(SLOW_DISK, "Check the disk activity:", ShellCommand("{iostat}")),
-        while_running=True,
-        at_least=5,
+        applies_while_running=True,
+        min_matches=5,
         repeated_within=timedelta(minutes=15),
     ),
     # Clients receive ErrGRPCLearnerNotReady (etcdserver/api/v3rpc/rpctypes). Since a 3.5 patch release, a learner also
@@ -568,14 +573,14 @@ CAUSES: tuple[LogCause, ...] = (
             ShellCommand("etcd-dr members"),
             ShellCommand("etcdctl member promote ID"),
         ),
-        on_talos=hint(
+        talos_next_step=hint(
             "Talos promotes learners automatically, but promotion requires quorum. Check which members are "
             "unreachable:",
             ShellCommand("etcd-dr members"),
         ),
-        while_running=True,
+        applies_while_running=True,
         repeated_within=None,
-        ends=r"switched to configuration voters=\([\da-f ]+\)(?! learners)|permanently removed from the cluster"
+        resolved_pattern=r"switched to configuration voters=\([\da-f ]+\)(?! learners)|permanently removed from the cluster"
         r'|already promoted member"|"local-member-id":"(?P<itself>\w+)","promoted-member-id":"(?P=itself)"',
     ),
     LogCause(
@@ -596,7 +601,7 @@ CAUSES: tuple[LogCause, ...] = (
 
 # Sources: pkg/kubelet/images and the container runtimes. The kubelet repeats the message on each pod sync, every 10 to
 # 15 seconds.
-NO_IMAGE = LogCause(
+IMAGE_PULL_FAILURE = LogCause(
     "log.image",
     "critical",
     "The etcd pod is in ImagePullBackOff.",
@@ -609,8 +614,8 @@ NO_IMAGE = LogCause(
         "with the image in the manifest:",
         ShellCommand("{images}"),
     ),
-    ends=r"successfully pulled image|(created|started) container",
-    for_recovery=_WRONG_START,
+    resolved_pattern=r"successfully pulled image|(created|started) container",
+    recovery_impact=_MISCONFIGURED,
 )
 
 
@@ -624,11 +629,13 @@ def has_served(log: Sequence[str]) -> bool:
     return any(SERVED.search(line) for line in since_last_start(log))
 
 
-def end_of_last_start(log: Sequence[str]) -> str:
+def last_startup_error(log: Sequence[str]) -> str:
     """Return the fatal error from etcd's last start, or an empty string if it served clients or logged no error."""
     if has_served(log):
         return ""
-    return next((one_line(line)[:_LONGEST_LINE] for line in since_last_start(log) if _FATAL.search(line)), "")
+    return next(
+        (collapse_whitespace(line)[:_MAX_LINE_LENGTH] for line in since_last_start(log) if _FATAL.search(line)), ""
+    )
 
 
 def _after_last(pattern: re.Pattern[str], log: Sequence[str]) -> Sequence[str]:
@@ -649,13 +656,17 @@ class LogFinding:
     cause: Cause = Cause.NONE
     is_damage: bool = False
     is_removed: bool = False
-    spoils_database: bool = False
+    is_database_damage: bool = False
 
 
-_FOR_RECOVERY = tuple((cause, cause.for_recovery) for cause in (*CAUSES, NO_IMAGE) if cause.for_recovery)
+_RECOVERY_CAUSES = tuple(
+    (cause, cause.recovery_impact) for cause in (*CAUSES, IMAGE_PULL_FAILURE) if cause.recovery_impact
+)
 
 
-def read_log(log_tail: Sequence[str], *, read_at: datetime | None = None, runs: bool = False) -> tuple[LogFinding, ...]:
+def analyze_log(
+    log_tail: Sequence[str], *, read_at: datetime | None = None, is_running: bool = False
+) -> tuple[LogFinding, ...]:
     """Return the log findings that are relevant to a recovery, newest first.
 
     See `LogCause.relevant_lines` for `read_at` and `is_running`.
@@ -663,29 +674,29 @@ def read_log(log_tail: Sequence[str], *, read_at: datetime | None = None, runs: 
     log = since_last_start(log_tail)
     findings_by_index: dict[int, LogFinding] = {}
     # Iterate in reverse, so that the first cause in the table wins if a line matches several.
-    for cause, impact in reversed(_FOR_RECOVERY):
-        lines = cause.counting(log, read_at=read_at, runs=runs)
+    for cause, impact in reversed(_RECOVERY_CAUSES):
+        lines = cause.relevant_lines(log, read_at=read_at, is_running=is_running)
         for index, line in enumerate(lines, start=len(log) - len(lines)):
-            if cause.names(line) and not _OF_OTHERS.search(line):
-                excerpt = one_line(line)[:_LONGEST_LINE]
+            if cause.matches(line) and not _CLIENT_REJECTED.search(line):
+                excerpt = collapse_whitespace(line)[:_MAX_LINE_LENGTH]
                 findings_by_index[index] = LogFinding(
-                    excerpt, cause.summary, impact.cause, impact.is_damage, impact.is_removed, impact.spoils_database
+                    excerpt, cause.summary, impact.cause, impact.is_damage, impact.is_removed, impact.is_database_damage
                 )
     return tuple(findings_by_index[index] for index in sorted(findings_by_index, reverse=True))
 
 
-def log_end(log_tail: Sequence[str]) -> str:
+def format_log_excerpt(log_tail: Sequence[str]) -> str:
     """Return a log excerpt to append to an error message.
 
     The excerpt shows the lines that match known problems. If there are no matches, it shows the start of the last
     crash, or else the last few lines.
     """
-    matches = [finding.line for finding in read_log(log_tail)][:_MOST_LINES]
+    matches = [finding.line for finding in analyze_log(log_tail)][:_MAX_MATCHED_LINES]
     crash_index = next(
         (index for index in reversed(range(len(log_tail))) if _CRASH.match(log_tail[index])), len(log_tail)
     )
-    fallback = log_tail[crash_index : crash_index + _LAST_LINES] or log_tail[-_LAST_LINES:]
-    lines = matches[::-1] or [one_line(line)[:_LONGEST_LINE] for line in fallback]
+    fallback = log_tail[crash_index : crash_index + _EXCERPT_LINES] or log_tail[-_EXCERPT_LINES:]
+    lines = matches[::-1] or [collapse_whitespace(line)[:_MAX_LINE_LENGTH] for line in fallback]
     return "".join(["\nThe log ends with:", *(f"\n> {line}" for line in lines)]) if lines else ""
 
 
@@ -698,7 +709,7 @@ def find_removal(findings: Sequence[LogFinding]) -> LogFinding | None:
     return next((finding for finding in findings if finding.is_removed), None)
 
 
-def find_hints(findings: Sequence[LogFinding]) -> tuple[LogFinding, ...]:
+def find_informational(findings: Sequence[LogFinding]) -> tuple[LogFinding, ...]:
     """Return the findings that are shown to the user but do not affect recovery planning."""
     return tuple(finding for finding in findings if not (finding.is_damage or finding.is_removed or finding.cause))
 

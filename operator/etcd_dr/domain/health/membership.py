@@ -27,18 +27,18 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.platforms import Platform
-from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
+from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.hints import ShellCommand, hint
 
-_ANY_PLATFORM = Platform()
-_CORRECTED_AT_A_START = hint(
+_GENERIC_PLATFORM = Platform()
+_CORRECTED_AT_STARTUP = hint(
     "etcd 3.6 corrects the membership record when a member starts. To check whether the record was corrected, take "
     "a new snapshot:",
     ShellCommand("etcd-dr snapshot save"),
 )
-_WAIT_FOR_EACH = hint("After each restart, wait until the member is healthy:", ShellCommand("etcd-dr health"))
+_WAIT_UNTIL_HEALTHY = hint("After each restart, wait until the member is healthy:", ShellCommand("etcd-dr health"))
 _CHECK_AGAIN = hint("Then take a new snapshot to check the result:", ShellCommand("etcd-dr snapshot save"))
-_JOIN_ANEW = hint(
+_REJOIN_HINT = hint(
     "These members can no longer be promoted. While the cluster has quorum, replace each one: remove it by ID, move "
     "its data directory aside, add it again as a learner, and promote it. List the members:",
     ShellCommand("etcd-dr members"),
@@ -53,41 +53,41 @@ class MembershipAdvice:
     of an etcd 3.4 cluster could produce a warning for years.
     """
 
-    is_really: Misrecorded
+    kind: ActualRole
     summary: str
     next_step: str
-    is_note: bool = False
+    is_informational: bool = False
 
 
-def advise(
+def membership_advice(
     misrecorded: Iterable[MisrecordedMember],
     *,
     owner: str,
     version: EtcdVersion | None,
-    commands: Platform = _ANY_PLATFORM,
+    platform: Platform = _GENERIC_PLATFORM,
 ) -> tuple[MembershipAdvice, ...]:
     """Return advice for each kind of incorrect membership record in a database.
 
     `owner` is the member that the database belongs to. If its `version` is None, etcd 3.5 is assumed.
     """
     members = tuple(misrecorded)
-    minor = version.minor_line if version is not None else (3, 5)
+    minor = version.major_minor if version is not None else (3, 5)
     remedies = (
-        (Misrecorded.REMOVED, _clear_removed(minor, commands), minor < (3, 5)),
-        (Misrecorded.LEARNER, _JOIN_ANEW, False),
-        (Misrecorded.VOTER, _restart_twice(commands) if minor < (3, 6) else _CORRECTED_AT_A_START, True),
+        (ActualRole.REMOVED, _remove_stale_members_hint(minor, platform), minor < (3, 5)),
+        (ActualRole.LEARNER, _REJOIN_HINT, False),
+        (ActualRole.VOTER, _restart_twice_hint(platform) if minor < (3, 6) else _CORRECTED_AT_STARTUP, True),
     )
 
     advice = []
     for kind, next_step, is_informational in remedies:
-        names = [member.said for member in members if member.is_really is kind]
+        names = [member.name_and_id for member in members if member.actual_role is kind]
         if names:
-            summary = _MEANINGS[kind].format(owner=owner, names=", ".join(names))
+            summary = _SUMMARIES[kind].format(owner=owner, names=", ".join(names))
             advice.append(MembershipAdvice(kind, summary, next_step, is_informational))
     return tuple(advice)
 
 
-def _clear_removed(minor: tuple[int, int], platform: Platform) -> str:
+def _remove_stale_members_hint(minor: tuple[int, int], platform: Platform) -> str:
     """Return a hint for removing stale members from the database on the given etcd version.
 
     etcd 3.6 also deletes a removed member from the v2 store and crashes if it is missing there (storev2.go,
@@ -109,15 +109,15 @@ def _clear_removed(minor: tuple[int, int], platform: Platform) -> str:
             "fail to restart. Take a snapshot first:",
             ShellCommand("etcd-dr snapshot save"),
             "Next, make every member write a new raft snapshot, which will include the stale members.",
-            platform.renew_raft_snapshots(),
+            platform.force_raft_snapshot_hint(),
             "Wait until every member has written a new raft snapshot. Then remove each stale member by ID:",
             ShellCommand(remove),
         )
     return hint(
-        f"Before you upgrade to etcd 3.6, restart each member with {_repairing(platform)}, one member at a time. "
+        f"Before you upgrade to etcd 3.6, restart each member with {_releases_with_fix(platform)}, one member at a time. "
         "These releases remove stale members from the database at startup. If a member already runs one of them, a "
         "restart is enough.",
-        _WAIT_FOR_EACH,
+        _WAIT_UNTIL_HEALTHY,
         "If the cluster has run etcd 3.6, a stale member may still be in the member list. In that case, remove the "
         "member by ID while all members run 3.5:",
         ShellCommand(remove),
@@ -125,30 +125,30 @@ def _clear_removed(minor: tuple[int, int], platform: Platform) -> str:
     )
 
 
-def _repairing(platform: Platform) -> str:
+def _releases_with_fix(platform: Platform) -> str:
     return f"etcd 3.5.26 or a later 3.5 release{platform.releases_with('3.5.26')}"
 
 
-def _restart_twice(platform: Platform) -> str:
+def _restart_twice_hint(platform: Platform) -> str:
     return hint(
-        f"Before you upgrade to etcd 3.6, restart each member with {_repairing(platform)}, one member at a time.",
-        _WAIT_FOR_EACH,
+        f"Before you upgrade to etcd 3.6, restart each member with {_releases_with_fix(platform)}, one member at a time.",
+        _WAIT_UNTIL_HEALTHY,
         "After all members are upgraded, restart the affected members again. Only these releases correct the "
         "membership record in the database, and only at startup.",
         _CHECK_AGAIN,
     )
 
 
-_MEANINGS = {
-    Misrecorded.REMOVED: (
+_SUMMARIES = {
+    ActualRole.REMOVED: (
         "the database of {owner} still lists removed members: {names}. etcd 3.6 treats them as members again, and "
         "etcd 3.7 counts them as voting members, which can cause quorum loss"
     ),
-    Misrecorded.LEARNER: (
+    ActualRole.LEARNER: (
         "the member list incorrectly shows these learners as voting members: {names}. Their addresses were "
         "changed before promotion, and raft still treats them as learners"
     ),
-    Misrecorded.VOTER: (
+    ActualRole.VOTER: (
         "the database of {owner} lists promoted voting members as learners: {names}. etcd 3.5 and earlier "
         "ignore this record, but etcd 3.6 uses it and may fail to start if two members are affected"
     ),

@@ -18,13 +18,13 @@ from etcd_dr.domain.findings import Finding, Severity, worst_severity
 from etcd_dr.domain.members.cluster_view import ClusterView, ListedMember, alarm_kinds, status_of
 from etcd_dr.domain.members.observation import Certificate, EndpointObservation, Observation
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
-from etcd_dr.domain.text import count, without_host
+from etcd_dr.domain.text import format_count, mask_host
 from etcd_dr.errors import AccessDenied, Failure
 from etcd_dr.hints import hint
 
-OUT_OF_REACH = "not queried, because the client URL is reachable only from the member's own host"
+LOCAL_ONLY_URL_MESSAGE = "not queried, because the client URL is reachable only from the member's own host"
 _MAX_FINDINGS_IN_SUMMARY = 3
-_QUORUM_WORDS = {
+_QUORUM_LABELS = {
     QuorumVerdict.HELD: "has quorum",
     QuorumVerdict.HELD_WITHOUT_TOLERANCE: "has quorum but no fault tolerance",
     QuorumVerdict.LOST_MAY_RETURN: "quorum is lost, possibly only temporarily",
@@ -32,7 +32,7 @@ _QUORUM_WORDS = {
 }
 
 
-def for_people(findings: Iterable[Finding]) -> tuple[Finding, ...]:
+def merge_similar_findings(findings: Iterable[Finding]) -> tuple[Finding, ...]:
     """Return the findings in order, merging those that report the same problem on several members.
 
     Connection failures are merged even if their text differs in the host. The merged finding uses the placeholder
@@ -41,11 +41,11 @@ def for_people(findings: Iterable[Finding]) -> tuple[Finding, ...]:
     groups: dict[tuple[str, ...], list[tuple[Finding, str]]] = {}
     for finding in findings:
         host = _host_of(finding)
-        summary, step = _without_own_host(finding, host)
+        summary, step = _mask_host(finding, host)
         is_mergeable = bool(finding.member and host) and host not in step
         key = (finding.code, summary, step) if is_mergeable else (*map(str, finding.identity), finding.summary)
         groups.setdefault(key, []).append((finding, host))
-    return tuple(_as_one(group) for group in groups.values())
+    return tuple(_merge_findings(group) for group in groups.values())
 
 
 def _host_of(finding: Finding) -> str:
@@ -56,20 +56,20 @@ def _host_of(finding: Finding) -> str:
     return urlsplit(str(finding.evidence.get("endpoint", ""))).hostname or ""
 
 
-def _without_own_host(finding: Finding, host: str) -> tuple[str, str]:
+def _mask_host(finding: Finding, host: str) -> tuple[str, str]:
     """Return the summary and the next step. For a failed connection, `HOST` replaces the host in both."""
     if finding.evidence.keys() & {"error_code", "place"}:
-        return without_host(finding.summary, host), without_host(finding.next_step, host)
+        return mask_host(finding.summary, host), mask_host(finding.next_step, host)
     return finding.summary, finding.next_step
 
 
-def _as_one(group: Sequence[tuple[Finding, str]]) -> Finding:
+def _merge_findings(group: Sequence[tuple[Finding, str]]) -> Finding:
     first, host = group[0]
     if len(group) == 1:
         return first
     hosts = ", ".join(dict.fromkeys(host for _, host in group))
     is_same_host = hosts == host
-    summary, step = (first.summary, first.next_step) if is_same_host else _without_own_host(first, host)
+    summary, step = (first.summary, first.next_step) if is_same_host else _mask_host(first, host)
     if step.count("HOST") > first.next_step.count("HOST"):
         step = hint(step, f"Replace HOST with each of these hosts: {hosts}.")
     keys = dict.fromkeys(key for finding, _ in group for key in finding.evidence)
@@ -116,7 +116,7 @@ class MemberHealth:
 
     label: str
     role: MemberRole
-    answers: bool
+    is_reachable: bool
     endpoint: str | None = None
     member_id: int | None = None
     is_configured: bool = True
@@ -126,7 +126,7 @@ class MemberHealth:
     failure: str = ""
     version: str | None = None
     has_leader: bool | None = None
-    answers_quorum_read: bool | None = None
+    serves_quorum_reads: bool | None = None
     revision: int | None = None
     revision_lag: int | None = None
     raft_term: int | None = None
@@ -142,7 +142,7 @@ class MemberHealth:
     alarms: tuple[str, ...] = ()
 
     @property
-    def was_asked(self) -> bool:
+    def was_queried(self) -> bool:
         """Whether the member was queried or has never started. Otherwise, it must not be reported as down."""
         return self.endpoint is not None or self.role is MemberRole.NOT_STARTED
 
@@ -152,12 +152,12 @@ class MemberHealth:
 
         The credentials must be valid, because another member accepted them and listed this member as a learner.
         """
-        return self.role is MemberRole.LEARNER and not self.answers and self.failure_code == AccessDenied.code
+        return self.role is MemberRole.LEARNER and not self.is_reachable and self.failure_code == AccessDenied.code
 
     @property
-    def refuses_us(self) -> bool:
+    def denies_access(self) -> bool:
         """Whether the member is running, but authentication or the TLS handshake failed."""
-        return not self.answers and Failure(self.failure_code, self.failure).is_refusal
+        return not self.is_reachable and Failure(self.failure_code, self.failure).is_refusal
 
 
 def quota_bytes(endpoint: EndpointObservation) -> int | None:
@@ -180,26 +180,30 @@ def member_rows(observation: Observation, view: ClusterView) -> tuple[MemberHeal
     rows = []
 
     def add_row(row: MemberHealth, member_id: int | None, endpoint: EndpointObservation | None) -> None:
-        expires_at = _expiry(observation, member_id, endpoint)
+        expires_at = _earliest_certificate_expiry(observation, member_id, endpoint)
         member_alarms = alarms.get(member_id, ()) if member_id in listed else ()
         rows.append(replace(row, certificate_not_after=expires_at, alarms=member_alarms))
 
     for entry in sorted(view.listed, key=lambda entry: entry.label):
-        row = _silent(entry) if entry.seen is None else _answering(entry.seen, entry.member, newest)
-        add_row(row, entry.member.id, entry.seen)
+        row = (
+            _unreachable_member_row(entry)
+            if entry.observation is None
+            else _reachable_member_row(entry.observation, entry.member, newest)
+        )
+        add_row(row, entry.member.id, entry.observation)
     for endpoint, status in view.statuses:
         if status.member_id not in listed:
             member = Member(status.member_id, "", (), (endpoint.endpoint,), status.is_learner)
-            add_row(_answering(endpoint, member, newest, is_listed=not listed), member.id, endpoint)
+            add_row(_reachable_member_row(endpoint, member, newest, is_listed=not listed), member.id, endpoint)
     for endpoint in view.foreign:
         member = Member(view.member_id(endpoint), "", (), (endpoint.endpoint,))
-        add_row(_answering(endpoint, member, None, is_listed=False), None, endpoint)
-    for endpoint in view.unlisted_silent:
-        add_row(_without_answer(endpoint.endpoint, MemberRole.UNLISTED, endpoint), None, endpoint)
+        add_row(_reachable_member_row(endpoint, member, None, is_listed=False), None, endpoint)
+    for endpoint in view.unlisted_unreachable:
+        add_row(_unreachable_row(endpoint.endpoint, MemberRole.UNLISTED, endpoint), None, endpoint)
     return tuple(rows)
 
 
-def _answering(
+def _reachable_member_row(
     endpoint: EndpointObservation, member: Member, newest: MemberStatus | None, *, is_listed: bool = True
 ) -> MemberHealth:
     status = status_of(endpoint)
@@ -210,7 +214,7 @@ def _answering(
     return MemberHealth(
         label=member.label,
         role=role,
-        answers=True,
+        is_reachable=True,
         endpoint=endpoint.endpoint,
         member_id=status.member_id,
         is_configured=endpoint.is_configured,
@@ -218,9 +222,9 @@ def _answering(
         client_urls=member.client_urls,
         version=status.version,
         has_leader=bool(status.leader_id),
-        answers_quorum_read=endpoint.quorum_read.is_known if endpoint.quorum_read.was_asked else None,
+        serves_quorum_reads=endpoint.quorum_read.is_known if endpoint.quorum_read.was_attempted else None,
         revision=status.revision or None,  # Revisions start at 1. The Talos API does not report them.
-        revision_lag=status.revisions_behind(newest) if newest and status.revision else None,
+        revision_lag=status.revision_lag(newest) if newest and status.revision else None,
         raft_term=status.raft_term,
         raft_applied_index=status.raft_applied_index,
         applied_lag=max(0, status.raft_index - status.raft_applied_index),
@@ -233,23 +237,25 @@ def _answering(
     )
 
 
-def _silent(row: ListedMember) -> MemberHealth:
+def _unreachable_member_row(row: ListedMember) -> MemberHealth:
     role = MemberRole.LEARNER if row.member.is_learner else MemberRole.VOTER
-    health = _without_answer(
-        row.label, role if row.has_started else MemberRole.NOT_STARTED, row.tried[0] if row.tried else None
+    health = _unreachable_row(
+        row.label,
+        role if row.has_started else MemberRole.NOT_STARTED,
+        row.failed_endpoints[0] if row.failed_endpoints else None,
     )
     member = row.member
-    if row.is_out_of_reach:
-        health = replace(health, failure=OUT_OF_REACH)
+    if row.is_loopback_only:
+        health = replace(health, failure=LOCAL_ONLY_URL_MESSAGE)
     return replace(health, member_id=member.id, peer_urls=member.peer_urls, client_urls=member.client_urls)
 
 
-def _without_answer(label: str, role: MemberRole, attempt: EndpointObservation | None) -> MemberHealth:
+def _unreachable_row(label: str, role: MemberRole, attempt: EndpointObservation | None) -> MemberHealth:
     failure = attempt.status.failure if attempt else None
     return MemberHealth(
         label=label,
         role=role,
-        answers=False,
+        is_reachable=False,
         endpoint=attempt.endpoint if attempt else None,
         is_configured=bool(attempt and attempt.is_configured),
         failure_code=failure.code if failure else "",
@@ -257,7 +263,9 @@ def _without_answer(label: str, role: MemberRole, attempt: EndpointObservation |
     )
 
 
-def _expiry(observation: Observation, member_id: int | None, endpoint: EndpointObservation | None) -> datetime | None:
+def _earliest_certificate_expiry(
+    observation: Observation, member_id: int | None, endpoint: EndpointObservation | None
+) -> datetime | None:
     """Return the earliest expiry time among the member's server and peer certificates."""
     certificates = [peer.certificate.value for peer in observation.peer_certificates if peer.member_id == member_id]
     if endpoint is not None:
@@ -289,9 +297,9 @@ class HealthReport:
         return self.severity.exit_status
 
     @property
-    def is_silent(self) -> bool:
+    def is_unreachable(self) -> bool:
         """Whether no member responded, in which case further requests are likely to time out."""
-        return not any(member.answers for member in self.members)
+        return not any(member.is_reachable for member in self.members)
 
     def by_code(self, code: str) -> tuple[Finding, ...]:
         """Return the findings that have the given code."""
@@ -309,11 +317,11 @@ class HealthReport:
             for finding in self.findings
             if finding.severity.rank > Severity.INFO.rank and not finding.code.startswith("quorum.")
         ]
-        distinct = data_loss_first(for_people(problems))
+        distinct = data_loss_first(merge_similar_findings(problems))
         parts = [finding.headline for finding in distinct[:_MAX_FINDINGS_IN_SUMMARY]]
         losses = sum(finding.is_data_loss for finding in distinct)
         if len(distinct) > _MAX_FINDINGS_IN_SUMMARY:
-            parts.append(count(len(distinct) - _MAX_FINDINGS_IN_SUMMARY, "more finding"))
+            parts.append(format_count(len(distinct) - _MAX_FINDINGS_IN_SUMMARY, "more finding"))
         if self.quorum.verdict is not QuorumVerdict.HELD:
             parts.insert(losses, self._quorum_summary)
         elif not losses:
@@ -324,11 +332,11 @@ class HealthReport:
     def _quorum_summary(self) -> str:
         if self.quorum.verdict is QuorumVerdict.NOT_ASKED:
             return self.quorum.reason
-        return f"{_QUORUM_WORDS[self.quorum.verdict]} ({self.quorum.reason})"
+        return f"{_QUORUM_LABELS[self.quorum.verdict]} ({self.quorum.reason})"
 
     def log_fields(self) -> dict[str, str | int | float | bool | None]:
         """Return the structured log fields that summarize this health check."""
-        reachable = [member for member in self.members if member.answers]
+        reachable = [member for member in self.members if member.is_reachable]
         return {
             "cluster": self.cluster,
             "severity": self.severity.value,

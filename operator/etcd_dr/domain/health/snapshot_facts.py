@@ -6,23 +6,23 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 
-from etcd_dr.domain.changes.recording import KnownChanges
-from etcd_dr.domain.cluster import parse_id_text
+from etcd_dr.domain.changes.recording import ChangeLogStatus
+from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.defragmentation import Defragmentation
+from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger, group_backups_by_cluster
 from etcd_dr.domain.readiness.objectives import ObjectivesReport
 from etcd_dr.domain.retention.lifecycle import LifecycleProblem
-from etcd_dr.domain.snapshots.catalogue import Catalogue, ClusterMarker
+from etcd_dr.domain.snapshots.catalog import Catalog, ClusterMarker
+from etcd_dr.domain.snapshots.cluster_reset import is_confirmed
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.snapshots.new_beginning import is_confirmed
-from etcd_dr.domain.snapshots.proof import HashKvWitness, ProofLevel
+from etcd_dr.domain.snapshots.mass_deletion import MassDeletion
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.summary import SnapshotSummary
-from etcd_dr.domain.snapshots.tripwire import Trip
+from etcd_dr.domain.snapshots.verification import HashKvWitness, VerificationLevel
 from etcd_dr.domain.thresholds import Thresholds
-from etcd_dr.domain.watched.files import WatchLedger, clusters_in
 from etcd_dr.errors import Failure
 
-_EMPTY = Catalogue("", ())
+_EMPTY_CATALOG = Catalog("", ())
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,7 @@ class SnapshotFacts:
     """
 
     store: str
-    catalogue: Catalogue = _EMPTY
+    catalog: Catalog = _EMPTY_CATALOG
     failure: Failure | None = None
     marker: ClusterMarker | None = None
     """The record that lists the etcd clusters that own the store prefix."""
@@ -45,19 +45,19 @@ class SnapshotFacts:
     """The maximum age of the last successful drill, or None if no limit is configured."""
     objectives: ObjectivesReport | None = None
     """The status of the recovery objectives, or None if unknown. It can be set even if the store is unreachable."""
-    trip: Trip | None = None
+    mass_deletion: MassDeletion | None = None
     """The unacknowledged mass deletion, if any."""
     keys_failure: Failure | None = None
     """The error from the last attempt to count the cluster's keys, if any."""
-    is_watched: bool = False
+    uses_external_backups: bool = False
     """Whether an external backup tool takes the snapshots."""
-    watched: WatchLedger | None = None
+    external_backups: ExternalBackupLedger | None = None
     """The state of the external backup files, or None if they have not been scanned yet."""
-    changes: KnownChanges | None = None
+    changes: ChangeLogStatus | None = None
     """The state of the change log, or None if it is not recorded. It can be set even if the store is unreachable."""
-    may_record: bool = False
+    can_enable_change_log: bool = False
     """Whether the change log is disabled but could be enabled for this cluster."""
-    defragmented: tuple[Defragmentation, ...] = ()
+    defragmentations: tuple[Defragmentation, ...] = ()
     """The last defragmentation of each member."""
     lifecycle_problems: tuple[LifecycleProblem, ...] = ()
     """Conflicts between the bucket's lifecycle rules and the retention policy."""
@@ -65,48 +65,48 @@ class SnapshotFacts:
     @property
     def newest(self) -> Manifest | None:
         """The manifest of the newest snapshot, whether or not it is verified."""
-        return self.catalogue.newest.manifest if self.catalogue.newest else None
+        return self.catalog.newest.manifest if self.catalog.newest else None
 
     @property
-    def proven_at(self) -> datetime | None:
+    def newest_verified_taken_at(self) -> datetime | None:
         """The time at which the newest verified snapshot was taken."""
-        return self.catalogue.newest_proven.taken_at if self.catalogue.newest_proven else None
+        return self.catalog.newest_verified.taken_at if self.catalog.newest_verified else None
 
     @property
-    def watching_since(self) -> datetime | None:
+    def expected_since(self) -> datetime | None:
         """The time since which snapshots have been expected, or None if unknown."""
         if self.marker is not None:
             return self.marker.created_at
-        return self.watched.looking_since if self.watched is not None else None
+        return self.external_backups.looking_since if self.external_backups is not None else None
 
     @property
     def marker_cluster_ids(self) -> tuple[int, ...]:
-        ids = map(parse_id_text, self.marker.etcd_cluster_ids if self.marker else ())
+        ids = map(parse_etcd_id, self.marker.etcd_cluster_ids if self.marker else ())
         return tuple(cluster_id for cluster_id in ids if cluster_id is not None)
 
     @property
     def witnesses(self) -> tuple[HashKvWitness, ...]:
         """The HashKV results from live members that were compared with the newest snapshot."""
-        newest = self.catalogue.newest
-        consistent = newest.newest_proofs.get(ProofLevel.CONSISTENT) if newest else None
+        newest = self.catalog.newest
+        consistent = newest.newest_verifications.get(VerificationLevel.CONSISTENT) if newest else None
         return consistent.witnesses if consistent else ()
 
     @property
-    def good(self) -> Snapshot | None:
+    def baseline(self) -> Snapshot | None:
         """The newest verified snapshot, for comparison with the live cluster.
 
         It is None if the catalog contains external backups of several clusters.
         """
-        return None if clusters_in(self.catalogue) else self.catalogue.newest_proven
+        return None if group_backups_by_cluster(self.catalog) else self.catalog.newest_verified
 
     @property
-    def highest(self) -> Mapping[str, SnapshotSummary]:
+    def highest_revision_snapshots(self) -> Mapping[str, SnapshotSummary]:
         """The snapshot with the highest revision for each etcd cluster ID, excluding imported snapshots.
 
         A snapshot that a user confirmed or pinned marks an intentional restore, so earlier snapshots are ignored.
         """
         by_cluster: dict[str, SnapshotSummary] = {}
-        for snapshot in self.catalogue.snapshots:
+        for snapshot in self.catalog.snapshots:
             summary = snapshot.summary
             cluster_id = summary.cluster_id
             if is_confirmed(snapshot):

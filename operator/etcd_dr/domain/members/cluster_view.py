@@ -16,16 +16,16 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from etcd_dr.domain.cluster import Alarm, Member, MemberList, MemberStatus, id_text
+from etcd_dr.domain.cluster import Alarm, Member, MemberList, MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.members.observation import Answer, CertificateRole, EndpointObservation, Observation
-from etcd_dr.domain.members.urls import Place, is_loopback, place_of, same_place
-from etcd_dr.domain.stored_membership import DisputedVote, Misrecorded, MisrecordedMember, VoteWitness
+from etcd_dr.domain.members.observation import CertificateRole, EndpointObservation, Observation, ProbeResult
+from etcd_dr.domain.members.urls import HostPort, is_loopback, same_host_port, url_host_port
+from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember, RoleEvidence, RoleMismatch
 from etcd_dr.errors import ConfigError, Failure, MemberNotAsked, TlsRefused
 
-OUR_FAULTS = (ConfigError.code, MemberNotAsked.code)
+LOCAL_FAULT_CODES = (ConfigError.code, MemberNotAsked.code)
 
-_Votes = Mapping[int, tuple[bool, VoteWitness]]
+_Votes = Mapping[int, tuple[bool, RoleEvidence]]
 """Maps a member ID to (is voter, source of the evidence), if there is evidence other than the member list."""
 # The reason that /health reports, without authentication, if there is no leader (server/etcdserver/api/etcdhttp).
 NO_LEADER = "RAFT NO LEADER"
@@ -33,8 +33,8 @@ NO_LEADER = "RAFT NO LEADER"
 _ALARM_TEXT = re.compile(r"memberID:\s*(\d+)\s+alarm:\s*(\w+)")
 
 
-def tried_for(
-    members: Sequence[Member], unreachable: Sequence[EndpointObservation], *, answering: Collection[int]
+def group_unreachable_endpoints(
+    members: Sequence[Member], unreachable: Sequence[EndpointObservation], *, reachable_ids: Collection[int]
 ) -> dict[int, tuple[EndpointObservation, ...]]:
     """Group unreachable endpoints by member ID, preserving their order.
 
@@ -47,21 +47,21 @@ def tried_for(
         by_member[member.id] = [
             endpoint
             for endpoint in unreachable
-            if any(same_place(endpoint.endpoint, url) for url in member.client_urls)
+            if any(same_host_port(endpoint.endpoint, url) for url in member.client_urls)
         ]
 
     matched_urls = [endpoint.endpoint for endpoints in by_member.values() for endpoint in endpoints]
     unmatched = [endpoint for endpoint in unreachable if endpoint.endpoint not in matched_urls]
-    down = [member for member in members if member.id not in answering]
-    advertised_hosts = {place_of(url)[0] for member in members for url in member.client_urls}
+    down = [member for member in members if member.id not in reachable_ids]
+    advertised_hosts = {url_host_port(url)[0] for member in members for url in member.client_urls}
     for endpoint in unmatched:
         hosts = _hosts(endpoint)
         is_unique_host = not hosts & advertised_hosts and sum(bool(hosts & _hosts(other)) for other in unmatched) == 1
-        candidates = [member for member in down if _is_known_as(member, endpoint, by_member[member.id])]
+        candidates = [member for member in down if _is_alias(member, endpoint, by_member[member.id])]
         if not candidates and is_unique_host:
             # A member that has never started advertises only its peer URLs.
             unstarted = [member for member in down if not member.client_urls]
-            candidates = [member for member in unstarted if hosts & {place_of(url)[0] for url in member.peer_urls}]
+            candidates = [member for member in unstarted if hosts & {url_host_port(url)[0] for url in member.peer_urls}]
         if len(candidates) == 1:
             by_member[candidates[0].id].append(endpoint)
 
@@ -71,25 +71,25 @@ def tried_for(
     }
 
 
-def _is_known_as(member: Member, endpoint: EndpointObservation, failed: Sequence[EndpointObservation]) -> bool:
+def _is_alias(member: Member, endpoint: EndpointObservation, failed: Sequence[EndpointObservation]) -> bool:
     """Return whether an endpoint resolves to a member's address or uses the member's name as its hostname.
 
     Talos and kubeadm name each member after its machine.
     """
-    addresses = {place_of(url) for url in member.client_urls}
-    host, port = place_of(endpoint.endpoint)
+    addresses = {url_host_port(url) for url in member.client_urls}
+    host, port = url_host_port(endpoint.endpoint)
     matches_name = bool(member.name) and f"{host}.".startswith(f"{member.name.lower()}.")
     if matches_name and port in {member_port for _, member_port in addresses}:
         return True
-    return bool(_places(endpoint) & addresses.union(*map(_places, failed)))
+    return bool(_addresses(endpoint) & addresses.union(*map(_addresses, failed)))
 
 
 def _hosts(endpoint: EndpointObservation) -> set[str]:
-    return {host for host, _ in _places(endpoint)}
+    return {host for host, _ in _addresses(endpoint)}
 
 
-def _places(endpoint: EndpointObservation) -> set[Place]:
-    host, port = place_of(endpoint.endpoint)
+def _addresses(endpoint: EndpointObservation) -> set[HostPort]:
+    host, port = url_host_port(endpoint.endpoint)
     return {(address, port) for address in (host, *endpoint.addresses)}
 
 
@@ -102,22 +102,22 @@ class ListedMember:
     """
 
     member: Member
-    seen: EndpointObservation | None
-    tried: tuple[EndpointObservation, ...]
-    is_out_of_reach: bool = False
+    observation: EndpointObservation | None
+    failed_endpoints: tuple[EndpointObservation, ...]
+    is_loopback_only: bool = False
 
     @property
     def status(self) -> MemberStatus | None:
-        return self.seen.latest_status if self.seen else None
+        return self.observation.latest_status if self.observation else None
 
     @property
     def label(self) -> str:
         return self.member.label
 
     @property
-    def refuses_us(self) -> bool:
+    def rejects_client(self) -> bool:
         """Whether the member is running but rejects this client. It may still be participating in the cluster."""
-        return self.seen is None and any(refuses_us(endpoint) for endpoint in self.tried)
+        return self.observation is None and any(rejects_client(endpoint) for endpoint in self.failed_endpoints)
 
     @property
     def has_started(self) -> bool:
@@ -140,13 +140,13 @@ class ClusterView:
     cluster_ids: tuple[int, ...]
     members: MemberList | None
     members_from: str | None
-    answering: tuple[EndpointObservation, ...]
+    reachable: tuple[EndpointObservation, ...]
     foreign: tuple[EndpointObservation, ...]
-    silent: tuple[EndpointObservation, ...]
+    unreachable: tuple[EndpointObservation, ...]
     duplicates: tuple[tuple[EndpointObservation, EndpointObservation], ...]
     listed: tuple[ListedMember, ...]
-    shown: MemberList | None = None
-    disputed: tuple[DisputedVote, ...] = ()
+    reported_members: MemberList | None = None
+    disputed: tuple[RoleMismatch, ...] = ()
 
     @classmethod
     def of(
@@ -161,23 +161,25 @@ class ClusterView:
         `expected_cluster_ids` are the IDs in the store's marker. `misrecorded` contains the membership errors that were
         detected in databases.
         """
-        votes = _votes(observation, misrecorded)
+        votes = _collect_votes(observation, misrecorded)
         responded = [
-            _with_vote(endpoint, votes) for endpoint in observation.endpoints if endpoint.latest_status is not None
+            _with_corrected_role(endpoint, votes)
+            for endpoint in observation.endpoints
+            if endpoint.latest_status is not None
         ]
         cluster_id, is_certain = _choose_cluster(responded, frozenset(expected_cluster_ids))
         same_id = [endpoint for endpoint in responded if status_of(endpoint).cluster_id == cluster_id]
-        in_cluster = [endpoint for endpoint in same_id if not _began_anew(endpoint, same_id)]
-        reachable, duplicates = _one_per_member(in_cluster)
+        in_cluster = [endpoint for endpoint in same_id if not _was_rebootstrapped(endpoint, same_id)]
+        reachable, duplicates = _deduplicate_by_member(in_cluster)
 
         with_list = [endpoint for endpoint in reachable if endpoint.members.is_known]
         source = max(with_list, key=_raft_progress, default=None)
         reported = source.members.value if source else None
         members = None
-        disputed: tuple[DisputedVote, ...] = ()
+        disputed: tuple[RoleMismatch, ...] = ()
         listed: tuple[Member, ...] = ()
         if reported:
-            disputed = tuple(_disputed(reported, votes))
+            disputed = tuple(_find_disputed_votes(reported, votes))
             disputed_ids = {dispute.member.id for dispute in disputed}
             listed = tuple(
                 replace(member, is_learner=not member.is_learner) if member.id in disputed_ids else member
@@ -192,12 +194,12 @@ class ClusterView:
             cluster_ids=tuple(sorted({status_of(endpoint).cluster_id for endpoint in responded})),
             members=members,
             members_from=source.endpoint if source else None,
-            answering=tuple(reachable),
+            reachable=tuple(reachable),
             foreign=tuple(endpoint for endpoint in responded if endpoint not in in_cluster),
-            silent=unreachable,
+            unreachable=unreachable,
             duplicates=tuple(duplicates),
-            listed=_listed(listed, reachable, unreachable),
-            shown=reported,
+            listed=_build_listed_members(listed, reachable, unreachable),
+            reported_members=reported,
             disputed=disputed,
         )
 
@@ -208,7 +210,7 @@ class ClusterView:
     def label(self, member_id: int) -> str:
         """Return the member's name, or its hexadecimal ID if the name is unknown."""
         member = self.members.by_id(member_id) if self.members else None
-        return member.label if member else id_text(member_id)
+        return member.label if member else format_etcd_id(member_id)
 
     def label_of(self, endpoint: EndpointObservation) -> str:
         """Return the name of the member at an endpoint, or the endpoint's URL if it did not respond."""
@@ -218,7 +220,7 @@ class ClusterView:
     @property
     def statuses(self) -> tuple[tuple[EndpointObservation, MemberStatus], ...]:
         """The (endpoint, status) pair of each reachable member."""
-        return tuple((endpoint, status_of(endpoint)) for endpoint in self.answering)
+        return tuple((endpoint, status_of(endpoint)) for endpoint in self.reachable)
 
     @property
     def lowest_version(self) -> EtcdVersion | None:
@@ -227,10 +229,10 @@ class ClusterView:
         return min(filter(None, versions), default=None)
 
     @property
-    def unlisted_silent(self) -> tuple[EndpointObservation, ...]:
+    def unlisted_unreachable(self) -> tuple[EndpointObservation, ...]:
         """The unreachable endpoints that do not belong to any listed member."""
-        matched_urls = {endpoint.endpoint for row in self.listed for endpoint in row.tried}
-        return tuple(endpoint for endpoint in self.silent if endpoint.endpoint not in matched_urls)
+        matched_urls = {endpoint.endpoint for row in self.listed for endpoint in row.failed_endpoints}
+        return tuple(endpoint for endpoint in self.unreachable if endpoint.endpoint not in matched_urls)
 
 
 def _raft_progress(endpoint: EndpointObservation) -> tuple[int, int]:
@@ -238,11 +240,11 @@ def _raft_progress(endpoint: EndpointObservation) -> tuple[int, int]:
     return status.raft_applied_index, status.raft_term
 
 
-def _votes(observation: Observation, misrecorded: Iterable[MisrecordedMember]) -> _Votes:
+def _collect_votes(observation: Observation, misrecorded: Iterable[MisrecordedMember]) -> _Votes:
     votes = {
-        entry.id: (entry.is_really is Misrecorded.VOTER, VoteWitness.DATABASE)
+        entry.id: (entry.actual_role is ActualRole.VOTER, RoleEvidence.DATABASE)
         for entry in misrecorded
-        if entry.is_really is not Misrecorded.REMOVED
+        if entry.actual_role is not ActualRole.REMOVED
     }
     for endpoint in observation.endpoints:
         status = endpoint.status.value
@@ -250,11 +252,11 @@ def _votes(observation: Observation, misrecorded: Iterable[MisrecordedMember]) -
         # The metric can only identify learners, not voters. It is also 0 for a learner that joined or started from a
         # Raft snapshot, and a learner may be promoted between the status and metrics requests.
         if status is not None and not status.is_learner and metrics is not None and metrics.is_learner:
-            votes[status.member_id] = (False, VoteWitness.METRICS)
+            votes[status.member_id] = (False, RoleEvidence.METRICS)
     return votes
 
 
-def _with_vote(endpoint: EndpointObservation, votes: _Votes) -> EndpointObservation:
+def _with_corrected_role(endpoint: EndpointObservation, votes: _Votes) -> EndpointObservation:
     """Return the endpoint with its learner flag corrected to match Raft.
 
     The flag in a status response comes from the member list, which can be wrong.
@@ -266,20 +268,20 @@ def _with_vote(endpoint: EndpointObservation, votes: _Votes) -> EndpointObservat
     if status.is_learner is not is_voter:
         return endpoint
 
-    def corrected(result: Answer[MemberStatus]) -> Answer[MemberStatus]:
+    def corrected(result: ProbeResult[MemberStatus]) -> ProbeResult[MemberStatus]:
         return replace(result, value=replace(result.value, is_learner=not is_voter)) if result.value else result
 
     return replace(endpoint, status=corrected(endpoint.status), status_again=corrected(endpoint.status_again))
 
 
-def _disputed(reported: MemberList, votes: _Votes) -> Iterator[DisputedVote]:
+def _find_disputed_votes(reported: MemberList, votes: _Votes) -> Iterator[RoleMismatch]:
     for member in reported.members:
         is_voter, witness = votes.get(member.id, (None, None))
         if witness is not None and is_voter is member.is_learner:
-            yield DisputedVote(member, witness)
+            yield RoleMismatch(member, witness)
 
 
-def waits_for_majority(endpoint: EndpointObservation) -> bool:
+def is_leaderless(endpoint: EndpointObservation) -> bool:
     """Return whether /health or /metrics shows that the member has no leader.
 
     These endpoints need no authentication. Without a leader, etcd rejects even valid logins.
@@ -289,10 +291,10 @@ def waits_for_majority(endpoint: EndpointObservation) -> bool:
     return bool(health and NO_LEADER in health.reason) or bool(metrics and metrics.has_leader is False)
 
 
-def refuses_us(endpoint: EndpointObservation) -> bool:
+def rejects_client(endpoint: EndpointObservation) -> bool:
     """Return whether the member is running but rejects this client for a reason other than a missing leader."""
     failure = endpoint.status.failure
-    return failure is not None and failure.is_refusal and not waits_for_majority(endpoint)
+    return failure is not None and failure.is_refusal and not is_leaderless(endpoint)
 
 
 def status_of(endpoint: EndpointObservation) -> MemberStatus:
@@ -315,7 +317,7 @@ def _choose_cluster(responded: Sequence[EndpointObservation], expected: frozense
     return best, not tied
 
 
-def _began_anew(endpoint: EndpointObservation, same_id: Sequence[EndpointObservation]) -> bool:
+def _was_rebootstrapped(endpoint: EndpointObservation, same_id: Sequence[EndpointObservation]) -> bool:
     """Return whether the member belongs to a new cluster that has the same ID as the original cluster.
 
     A member that loses its data and bootstraps with its old flags gets its old IDs again. Its leader then has quorum
@@ -334,7 +336,7 @@ def _began_anew(endpoint: EndpointObservation, same_id: Sequence[EndpointObserva
     )
 
 
-def _one_per_member(
+def _deduplicate_by_member(
     in_cluster: Sequence[EndpointObservation],
 ) -> tuple[list[EndpointObservation], list[tuple[EndpointObservation, EndpointObservation]]]:
     first: dict[int, EndpointObservation] = {}
@@ -346,16 +348,16 @@ def _one_per_member(
     return list(first.values()), duplicates
 
 
-def _listed(
+def _build_listed_members(
     members: Sequence[Member], reachable: Sequence[EndpointObservation], unreachable: Sequence[EndpointObservation]
 ) -> tuple[ListedMember, ...]:
     by_id = {status_of(endpoint).member_id: endpoint for endpoint in reachable}
-    failed = tried_for(members, unreachable, answering=by_id)
-    addresses = Counter(address for member in members for address in {place_of(url) for url in member.client_urls})
+    failed = group_unreachable_endpoints(members, unreachable, reachable_ids=by_id)
+    addresses = Counter(address for member in members for address in {url_host_port(url) for url in member.client_urls})
 
     def is_loopback_only(member: Member) -> bool:
         urls = member.client_urls
-        return bool(urls) and all(is_loopback(url) and addresses[place_of(url)] > 1 for url in urls)
+        return bool(urls) and all(is_loopback(url) and addresses[url_host_port(url)] > 1 for url in urls)
 
     def listed(member: Member) -> ListedMember:
         endpoint = by_id.get(member.id)
@@ -367,7 +369,7 @@ def _listed(
     return tuple(map(listed, members))
 
 
-def raised_alarms(view: ClusterView) -> dict[Alarm, tuple[str, ...]]:
+def active_alarms(view: ClusterView) -> dict[Alarm, tuple[str, ...]]:
     """Return each active alarm with the endpoints that reported it, sorted by kind and member ID.
 
     Listing alarms requires quorum, so alarms are also parsed from the members' status responses.
@@ -387,13 +389,13 @@ def raised_alarms(view: ClusterView) -> dict[Alarm, tuple[str, ...]]:
 def listed_alarms(view: ClusterView) -> tuple[Alarm, ...] | None:
     """Return the cluster's alarms, or None if no member could list them, which requires quorum and permission."""
     is_available = any(endpoint.alarms.is_known for endpoint, _ in view.statuses)
-    return tuple(raised_alarms(view)) if is_available else None
+    return tuple(active_alarms(view)) if is_available else None
 
 
 def alarm_kinds(view: ClusterView) -> dict[int, tuple[str, ...]]:
     """Return the kinds of active alarms, keyed by member ID."""
     kinds: dict[int, tuple[str, ...]] = {}
-    for alarm in raised_alarms(view):
+    for alarm in active_alarms(view):
         kinds[alarm.member_id] = (*kinds.get(alarm.member_id, ()), alarm.kind)
     return kinds
 
@@ -406,7 +408,7 @@ def local_faults(observation: Observation) -> Mapping[str, Failure]:
     """
     client_certificates = [
         certificate
-        for certificate in observation.own_certificates.value or ()
+        for certificate in observation.local_certificates.value or ()
         if certificate.role is CertificateRole.CLIENT
     ]
     has_invalid_certificate = any(
@@ -419,6 +421,6 @@ def local_faults(observation: Observation) -> Mapping[str, Failure]:
     for endpoint, failure in failures.items():
         if failure is None:
             continue
-        if failure.code in OUR_FAULTS or (failure.code == TlsRefused.code and has_invalid_certificate):
+        if failure.code in LOCAL_FAULT_CODES or (failure.code == TlsRefused.code and has_invalid_certificate):
             faults[endpoint] = failure
     return faults

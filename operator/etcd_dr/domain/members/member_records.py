@@ -27,11 +27,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from etcd_dr.domain.cluster import Member, parse_id_text
+from etcd_dr.domain.cluster import Member, parse_etcd_id
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.protobuf import Malformed, fields, message_of
+from etcd_dr.domain.protobuf import MalformedProtobuf, iter_fields, parse_protobuf
 from etcd_dr.domain.stored_membership import MisrecordedMember, RaftMembers, StoredMembers
-from etcd_dr.domain.write_ahead_log import LogFile, parts
+from etcd_dr.domain.write_ahead_log import ParsedWalFile, locate_fields
 
 DATABASE = "database"
 RAFT_SNAPSHOT = "raft snapshot"
@@ -40,22 +40,22 @@ FILES = (DATABASE, RAFT_SNAPSHOT, LOG)
 """The names that reports use for a member's files."""
 _WAL_NAME = re.compile(r"[0-9a-f]{16}-([0-9a-f]{16})\.wal")
 _METHODS = frozenset({b"GET", b"HEAD", b"QGET", b"PUT", b"POST", b"DELETE", b"SYNC"})
-_OWN_PATH = re.compile(rb"/0/(version|members/[0-9a-f]{1,16}/attributes)")
+_INTERNAL_PATH = re.compile(rb"/0/(version|members/[0-9a-f]{1,16}/attributes)")
 _FIRST_BYTES = frozenset({0x08, 0x12})
 """The protobuf tags of the ID and method fields. Only v2 requests start with one of these tags."""
-_OWN = "0"
-_USERS_AND_ROLES = "2"
-_MOST_NAMED = 5
+_METADATA_DIRECTORY = "0"
+_AUTH_DIRECTORY = "2"
+_MAX_USER_PATHS = 5
 SNAPSHOT_NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.snap")
 """Matches a Raft snapshot filename, which consists of the term and index of its last entry.
 
 The newest snapshot therefore sorts last (snap/snapshotter.go).
 """
-V2_MARKS = (b"\x12\x04QGET\x1a", b"\x12\x03PUT\x1a", b"\x12\x04POST\x1a", b"\x12\x06DELETE\x1a", b"\x12\x04SYNC")
+V2_MARKERS = (b"\x12\x04QGET\x1a", b"\x12\x03PUT\x1a", b"\x12\x04POST\x1a", b"\x12\x06DELETE\x1a", b"\x12\x04SYNC")
 """Byte sequences for quickly searching a WAL. Every logged v2 request contains one of them."""
 
 
-class SnapshotUnreadable(ValueError):
+class RaftSnapshotUnreadable(ValueError):
     """The file is not a valid Raft snapshot."""
 
 
@@ -71,7 +71,7 @@ class RaftSnapshot:
     term: int
     raft: RaftMembers
     members: frozenset[int] | None = None
-    users_content: tuple[str, ...] = ()
+    user_paths: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,7 +81,7 @@ class V2Request:
     index: int
     method: str
     path: str
-    is_own: bool
+    is_internal: bool
 
     def __str__(self) -> str:
         return f"{self.method} {self.path}".strip()
@@ -100,10 +100,10 @@ class MemberRecords:
     database: DatabasePeek | None = None
     raft_snapshot: RaftSnapshot | None = None
     requests: tuple[V2Request, ...] = ()
-    unread: Mapping[str, str] = field(default_factory=dict)
+    read_errors: Mapping[str, str] = field(default_factory=dict)
 
     @property
-    def stored_list(self) -> tuple[Member, ...]:
+    def database_members(self) -> tuple[Member, ...]:
         """The member list in the database. Empty if the database was not read."""
         return self.database.members if self.database is not None else ()
 
@@ -139,7 +139,7 @@ class MemberRecords:
         return tuple(entry for entry in stored.misrecorded(live) if not (entry.is_removed and entry.id in added))
 
 
-def files_behind(names: Sequence[str], index: int) -> tuple[str, ...]:
+def wal_files_after(names: Sequence[str], index: int) -> tuple[str, ...]:
     """Return the sorted names of the WAL files that may contain entries after `index`.
 
     Each filename contains the index of the file's first entry.
@@ -157,26 +157,26 @@ def read_raft_snapshot(raw: bytes) -> RaftSnapshot:
     from crc32c import crc32c  # noqa: PLC0415 - crc32c is slow to import, and most commands do not need it
 
     try:
-        outer = message_of(raw)
-        data = outer.texts.get(2, b"")
+        outer = parse_protobuf(raw)
+        data = outer.byte_strings.get(2, b"")
         if not data or crc32c(data) != outer.integers.get(1, 0):
-            raise SnapshotUnreadable("the checksum does not match the content")
-        snapshot = message_of(data)
-        metadata = message_of(snapshot.texts.get(2, b""))
-        voters, learners = _raft_members(metadata.texts.get(1, b""))
-    except Malformed as error:
-        raise SnapshotUnreadable(f"the file is truncated or is not a raft snapshot: {error}") from error
-    members, user_paths = _store(snapshot.texts.get(1, b""))
+            raise RaftSnapshotUnreadable("the checksum does not match the content")
+        snapshot = parse_protobuf(data)
+        metadata = parse_protobuf(snapshot.byte_strings.get(2, b""))
+        voters, learners = _parse_conf_state(metadata.byte_strings.get(1, b""))
+    except MalformedProtobuf as error:
+        raise RaftSnapshotUnreadable(f"the file is truncated or is not a raft snapshot: {error}") from error
+    members, user_paths = _parse_v2_store(snapshot.byte_strings.get(1, b""))
     index = metadata.integers.get(2, 0)
     term = metadata.integers.get(3, 0)
     return RaftSnapshot(index, term, RaftMembers(voters, learners), members, user_paths)
 
 
-def _raft_members(raw: bytes) -> tuple[frozenset[int], frozenset[int]]:
+def _parse_conf_state(raw: bytes) -> tuple[frozenset[int], frozenset[int]]:
     """Return the voter and learner IDs in a raftpb.ConfState, whose repeated fields are not packed."""
     voters = set()
     learners = set()
-    for number, value in fields(raw):
+    for number, value in iter_fields(raw):
         if number == 1 and isinstance(value, int):
             voters.add(value)
         elif number == 2 and isinstance(value, int):
@@ -184,17 +184,17 @@ def _raft_members(raw: bytes) -> tuple[frozenset[int], frozenset[int]]:
     return frozenset(voters), frozenset(learners)
 
 
-def _store(raw: bytes) -> tuple[frozenset[int] | None, tuple[str, ...]]:
+def _parse_v2_store(raw: bytes) -> tuple[frozenset[int] | None, tuple[str, ...]]:
     """Return the member IDs and the first few user data paths in a serialized v2 store."""
     if not raw:
         return None, ()
     try:
         root = _children(json.loads(raw)["Root"])
     except (ValueError, KeyError, TypeError, RecursionError) as error:
-        raise SnapshotUnreadable("the v2 store in the file is not valid etcd JSON") from error
-    member_nodes = _children(_children(root.get(_OWN)).get("members"))
-    members = frozenset(member_id for name in member_nodes if (member_id := parse_id_text(name)) is not None)
-    return members, tuple(_users_content(root))[:_MOST_NAMED]
+        raise RaftSnapshotUnreadable("the v2 store in the file is not valid etcd JSON") from error
+    member_nodes = _children(_children(root.get(_METADATA_DIRECTORY)).get("members"))
+    members = frozenset(member_id for name in member_nodes if (member_id := parse_etcd_id(name)) is not None)
+    return members, tuple(_user_paths(root))[:_MAX_USER_PATHS]
 
 
 def _children(node: object) -> Mapping[str, Any]:
@@ -202,35 +202,35 @@ def _children(node: object) -> Mapping[str, Any]:
     return children if isinstance(children, dict) else {}
 
 
-def _users_content(root: Mapping[str, Any]) -> Iterator[str]:
+def _user_paths(root: Mapping[str, Any]) -> Iterator[str]:
     for name, node in root.items():
-        if name == _OWN:
+        if name == _METADATA_DIRECTORY:
             continue
         for child, inner in _children(node).items():
             # The user and role directories remain after their last entry is deleted.
-            if name != _USERS_AND_ROLES or _children(inner):
+            if name != _AUTH_DIRECTORY or _children(inner):
                 yield f"/{child}" if name == "1" else f"/{name}/{child}"
 
 
-def v2_requests(raw: bytes, wal_file: LogFile, *, behind: int) -> Iterator[V2Request]:
+def v2_requests(raw: bytes, wal_file: ParsedWalFile, *, after_index: int) -> Iterator[V2Request]:
     """Yield the v2 requests in a WAL file whose index is greater than `after_index`, in order."""
     for index, start, end in wal_file.entries:
-        if index > behind and 0 <= start < end and raw[start] in _FIRST_BYTES:
-            request = _request(raw, start, end, index=index)
+        if index > after_index and 0 <= start < end and raw[start] in _FIRST_BYTES:
+            request = _parse_v2_request(raw, start, end, index=index)
             if request is not None:
                 yield request
 
 
-def _request(raw: bytes, begin: int, end: int, *, index: int) -> V2Request | None:
+def _parse_v2_request(raw: bytes, start: int, end: int, *, index: int) -> V2Request | None:
     try:
-        spans = {number: (offset, stop) for number, offset, stop in parts(raw, begin, end) if stop >= 0}
+        spans = {number: (offset, stop) for number, offset, stop in locate_fields(raw, start, end) if stop >= 0}
         if 2 in spans and raw[slice(*spans[2])] not in _METHODS:
-            spans = {number: (offset, stop) for number, offset, stop in parts(raw, *spans[2]) if stop >= 0}
-    except Malformed:
+            spans = {number: (offset, stop) for number, offset, stop in locate_fields(raw, *spans[2]) if stop >= 0}
+    except MalformedProtobuf:
         return None
     method = raw[slice(*spans.get(2, (0, 0)))]
     if method not in _METHODS:
         return None
     path = raw[slice(*spans.get(3, (0, 0)))]
-    is_internal = method == b"PUT" and _OWN_PATH.fullmatch(path) is not None
+    is_internal = method == b"PUT" and _INTERNAL_PATH.fullmatch(path) is not None
     return V2Request(index, method.decode(), path.decode(errors="replace"), is_internal)

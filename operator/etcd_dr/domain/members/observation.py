@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 @dataclass(frozen=True, slots=True)
-class Answer(Generic[T]):
+class ProbeResult(Generic[T]):
     """The outcome and duration of one probe. If both `value` and `failure` are None, the probe was skipped."""
 
     value: T | None = None
@@ -33,7 +33,7 @@ class Answer(Generic[T]):
     seconds: float | None = None
 
     @classmethod
-    def failed(cls, failure: Failure, *, seconds: float | None = None) -> Answer[T]:
+    def failed(cls, failure: Failure, *, seconds: float | None = None) -> ProbeResult[T]:
         return cls(failure=failure, seconds=seconds)
 
     @property
@@ -41,7 +41,7 @@ class Answer(Generic[T]):
         return self.value is not None
 
     @property
-    def was_asked(self) -> bool:
+    def was_attempted(self) -> bool:
         return self.value is not None or self.failure is not None
 
     @property
@@ -50,7 +50,7 @@ class Answer(Generic[T]):
         return self.failure.code if self.failure else ""
 
 
-NOT_ASKED: Answer[Any] = Answer()
+NOT_PROBED: ProbeResult[Any] = ProbeResult()
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,28 +64,30 @@ class ClockReading:
     resolution_seconds: float
 
     @classmethod
-    def between(cls, theirs: float, *, asked_at: float, answered_at: float, unit_seconds: float = 0.0) -> ClockReading:
+    def between(
+        cls, remote_time: float, *, requested_at: float, responded_at: float, unit_seconds: float = 0.0
+    ) -> ClockReading:
         """Estimate the clock offset from a remote time and the local times of the request and response.
 
         All times are Unix seconds. `unit_seconds` is the precision that the remote time is truncated to, such as 1 for
         `date +%s` and the HTTP Date header.
         """
-        half_round_trip = (answered_at - asked_at) / 2
+        half_round_trip = (responded_at - requested_at) / 2
         half_unit = unit_seconds / 2
-        return cls(theirs + half_unit - (asked_at + half_round_trip), half_unit + half_round_trip)
+        return cls(remote_time + half_unit - (requested_at + half_round_trip), half_unit + half_round_trip)
 
     @property
-    def certain_seconds(self) -> float:
+    def min_skew_seconds(self) -> float:
         """The minimum clock skew after allowing for the margin of error."""
         return max(0.0, abs(self.offset_seconds) - self.resolution_seconds)
 
 
-def by_clock(reading: ClockReading | None, local_time: datetime) -> datetime:
+def to_remote_time(reading: ClockReading | None, local_time: datetime) -> datetime:
     """Convert a local time to the remote clock's time. Without a reading, assume that the clocks agree."""
     return local_time + timedelta(seconds=reading.offset_seconds) if reading is not None else local_time
 
 
-def certainly_apart(readings: Collection[ClockReading]) -> float:
+def confirmed_skew_seconds(readings: Collection[ClockReading]) -> float:
     """Return the largest skew between any two clocks, in seconds, after allowing for the margins of error."""
     if not readings:
         return 0.0
@@ -161,14 +163,14 @@ class Histogram:
         deltas = tuple((bound, count - before.get(bound, 0.0)) for bound, count in self.buckets)
         return self if any(count < 0 for _, count in deltas) else Histogram(deltas)
 
-    def quantile(self, share: float) -> float | None:
+    def quantile(self, fraction: float) -> float | None:
         """Return the upper bound of the bucket that contains the quantile, or None if the histogram is empty.
 
         If the quantile is in the infinite bucket, the highest finite bound is returned.
         """
         if self.count <= 0:
             return None
-        rank = share * self.count
+        rank = fraction * self.count
         finite = [bound for bound, _ in self.buckets if math.isfinite(bound)]
         upper_bound = next((bound for bound, count in self.buckets if count >= rank), math.inf)
         return upper_bound if math.isfinite(upper_bound) else max(finite, default=None)
@@ -233,14 +235,14 @@ class HttpProbe:
     `versions` comes from /version and contains the cluster version and, since 3.6, the storage version.
     """
 
-    certificate: Answer[Certificate] = NOT_ASKED
-    clock: Answer[ClockReading] = NOT_ASKED
-    metrics: Answer[MemberMetrics] = NOT_ASKED
-    live: Answer[HttpChecks] = NOT_ASKED
-    health: Answer[HttpHealth] = NOT_ASKED
-    ready: Answer[HttpChecks] = NOT_ASKED
-    command_line: Answer[tuple[str, ...]] = NOT_ASKED
-    versions: Answer[StoredVersions] = NOT_ASKED
+    certificate: ProbeResult[Certificate] = NOT_PROBED
+    clock: ProbeResult[ClockReading] = NOT_PROBED
+    metrics: ProbeResult[MemberMetrics] = NOT_PROBED
+    live: ProbeResult[HttpChecks] = NOT_PROBED
+    health: ProbeResult[HttpHealth] = NOT_PROBED
+    ready: ProbeResult[HttpChecks] = NOT_PROBED
+    command_line: ProbeResult[tuple[str, ...]] = NOT_PROBED
+    versions: ProbeResult[StoredVersions] = NOT_PROBED
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,16 +258,16 @@ class EndpointObservation:
 
     endpoint: str
     is_configured: bool = True
-    status: Answer[MemberStatus] = NOT_ASKED
-    status_again: Answer[MemberStatus] = NOT_ASKED
-    members: Answer[MemberList] = NOT_ASKED
-    quorum_read: Answer[int] = NOT_ASKED
-    alarms: Answer[tuple[Alarm, ...]] = NOT_ASKED
+    status: ProbeResult[MemberStatus] = NOT_PROBED
+    status_again: ProbeResult[MemberStatus] = NOT_PROBED
+    members: ProbeResult[MemberList] = NOT_PROBED
+    quorum_read: ProbeResult[int] = NOT_PROBED
+    alarms: ProbeResult[tuple[Alarm, ...]] = NOT_PROBED
     http: HttpProbe = HttpProbe()
     other_members: tuple[int, ...] = ()
     addresses: tuple[str, ...] = ()
 
-    def of_one_member(self) -> EndpointObservation:
+    def without_other_members(self) -> EndpointObservation:
         """Return a copy without the responses that came from a different member than the first status.
 
         A load-balanced URL can reach a different member on each connection. The IDs of those members are added to
@@ -278,11 +280,11 @@ class EndpointObservation:
             return self
         if first.via_proxy:
             # Each gRPC response may come from a different member, and the proxy serves HTTP requests itself.
-            return replace(self, status_again=NOT_ASKED, http=HttpProbe(self.http.certificate))
+            return replace(self, status_again=NOT_PROBED, http=HttpProbe(self.http.certificate))
         result = self
         other_ids = dict.fromkeys(self.other_members)
         if second is not None and second.member_id != first.member_id:
-            result = replace(result, status_again=NOT_ASKED)
+            result = replace(result, status_again=NOT_PROBED)
             other_ids = other_ids | {second.member_id: None}
         if metrics is not None and metrics.member_id not in (None, first.member_id):
             result = replace(result, http=HttpProbe(self.http.certificate))
@@ -307,7 +309,7 @@ class EndpointObservation:
             return False
         return (first.revision, first.raft_applied_index) == (second.revision, second.raft_applied_index)
 
-    def revisions_of_its_own(self, other: EndpointObservation) -> int:
+    def unexplained_revisions(self, other: EndpointObservation) -> int:
         """Return the minimum number of revisions by which this member leads `other` beyond any replication lag.
 
         Each revision requires its own Raft entry. Revisions in the first status are committed by the time of the second
@@ -337,8 +339,8 @@ class PeerCertificate:
 
     member_id: int
     url: str
-    certificate: Answer[Certificate]
-    seen_at: datetime
+    certificate: ProbeResult[Certificate]
+    observed_at: datetime
 
 
 @dataclass(frozen=True, slots=True)
@@ -349,11 +351,11 @@ class Observation:
     endpoints: tuple[EndpointObservation, ...]
     seconds: float = 0.0
     peer_certificates: tuple[PeerCertificate, ...] = ()
-    own_certificates: Answer[tuple[Certificate, ...]] = NOT_ASKED
+    local_certificates: ProbeResult[tuple[Certificate, ...]] = NOT_PROBED
 
     def for_history(self) -> Observation:
         """Return a copy for comparison with later checks, without the peer and local certificates."""
-        return replace(self, peer_certificates=(), own_certificates=NOT_ASKED)
+        return replace(self, peer_certificates=(), local_certificates=NOT_PROBED)
 
 
 @dataclass(frozen=True, slots=True)

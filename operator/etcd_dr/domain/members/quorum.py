@@ -20,25 +20,29 @@ from enum import StrEnum
 from typing import Any
 
 from etcd_dr.domain.cluster import fault_tolerance, quorum_size
-from etcd_dr.domain.members.cluster_view import ClusterView, refuses_us, status_of
+from etcd_dr.domain.members.cluster_view import ClusterView, rejects_client, status_of
 from etcd_dr.domain.members.observation import EndpointObservation
-from etcd_dr.domain.text import count, for_count
+from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.errors import AccessDenied, MemberTimeout, MemberUnreachable
 from etcd_dr.hints import ShellCommand, hint
 
-_UNANSWERED = (MemberTimeout.code, MemberUnreachable.code)
-_ASK_THE_NODES = hint(
+_NO_RESPONSE_CODES = (MemberTimeout.code, MemberUnreachable.code)
+_INSPECT_NODES_HINT = hint(
     "On each etcd node, check whether etcd is running, read its log, and query it locally:",
     ShellCommand("crictl ps -a --name etcd"),
     ShellCommand("journalctl -u etcd"),
     ShellCommand("etcdctl endpoint status --cluster -w table"),
 )
-_REPAIR_OURS = hint("Fix the reported problem on this machine, then check again:", ShellCommand("etcd-dr health"))
-_ASK_WITH_ACCESS = hint(
+_FIX_LOCAL_FAULT_HINT = hint(
+    "Fix the reported problem on this machine, then check again:", ShellCommand("etcd-dr health")
+)
+_FIX_CREDENTIALS_HINT = hint(
     "Check again with credentials and certificates that the members accept:", ShellCommand("etcd-dr health")
 )
-_ASK_AGAIN = hint("Configure the endpoints of all members, then check again:", ShellCommand("etcd-dr members"))
-_ASK_LONGER = hint(
+_CONFIGURE_ENDPOINTS_HINT = hint(
+    "Configure the endpoints of all members, then check again:", ShellCommand("etcd-dr members")
+)
+_RETRY_HINT = hint(
     "Check again in a few seconds:",
     ShellCommand("etcd-dr health"),
     "If the result is the same, the disks or the network are too slow.",
@@ -59,35 +63,35 @@ class QuorumVerdict(StrEnum):
     NOT_ASKED = "not-asked"
 
     @property
-    def is_held(self) -> bool:
+    def has_quorum(self) -> bool:
         return self in (QuorumVerdict.HELD, QuorumVerdict.HELD_WITHOUT_TOLERANCE)
 
 
 @dataclass(frozen=True, slots=True)
-class Ballot:
+class QuorumCounts:
     """The member and response counts that determine the quorum verdict."""
 
     voters: int | None
     """The number of voting members, or None if the member list is unknown."""
-    answering: int
+    responding: int
     """The number of voting members that returned a status."""
     agreeing: int
     """The number of responding voting members that have a leader and did not fail a linearizable read."""
-    reads_asked: int
-    reads_proven: int
+    reads_attempted: int
+    reads_confirmed: int
     """The number of linearizable reads that confirmed quorum, by succeeding or by being denied."""
-    behind_leader: int
+    leader_group_size: int
     """The size of the largest group that consists of a responding leader and the voting members that follow it."""
-    any_answers: bool
-    any_names_a_leader: bool
-    refusing: int = 0
+    any_responded: bool
+    any_has_leader: bool
+    rejecting: int = 0
     """The number of running voting members that reject this client, so their participation is unknown."""
 
     @property
-    def refuse(self) -> str:
+    def rejection_phrase(self) -> str:
         """The singular or plural phrase that follows the number of rejecting members in a message."""
         return (
-            "is running but rejects the connection" if self.refusing == 1 else "are running but reject the connection"
+            "is running but rejects the connection" if self.rejecting == 1 else "are running but reject the connection"
         )
 
 
@@ -110,33 +114,37 @@ class Quorum:
     would_tell: str = ""
 
 
-def judge_quorum(view: ClusterView, *, is_our_fault: bool = False, ask_the_nodes: str = "") -> Quorum:
+def evaluate_quorum(view: ClusterView, *, is_local_fault: bool = False, inspect_command: str = "") -> Quorum:
     """Determine whether the cluster has quorum.
 
     `is_local_fault` is true if a problem on this machine prevented all queries. `inspect_command` is an optional
     command to suggest for inspecting the nodes.
     """
-    if is_our_fault:
+    if is_local_fault:
         reason = "no member could be queried from this machine"
-        return _counted(count_ballot(view), QuorumVerdict.CANNOT_TELL, reason, would_tell=_REPAIR_OURS)
-    inspect_nodes = hint("Inspect the nodes:", ShellCommand(ask_the_nodes)) if ask_the_nodes else _ASK_THE_NODES
-    return _worse_reading(view) if view.disputed else decide(count_ballot(view), inspect_nodes=inspect_nodes)
+        return _build_quorum(count_responses(view), QuorumVerdict.CANNOT_TELL, reason, would_tell=_FIX_LOCAL_FAULT_HINT)
+    inspect_nodes = (
+        hint("Inspect the nodes:", ShellCommand(inspect_command)) if inspect_command else _INSPECT_NODES_HINT
+    )
+    return (
+        _evaluate_disputed(view) if view.disputed else decide_quorum(count_responses(view), inspect_nodes=inspect_nodes)
+    )
 
 
-def _worse_reading(view: ClusterView) -> Quorum:
+def _evaluate_disputed(view: ClusterView) -> Quorum:
     """Evaluate quorum with both the Raft configuration and the member list, and return the less tolerant result.
 
     The reason lists the members whose roles differ between the two.
     """
-    by_raft = decide(count_ballot(view))
-    by_list = decide(count_ballot(replace(view, members=view.shown)))
+    by_raft = decide_quorum(count_responses(view))
+    by_list = decide_quorum(count_responses(replace(view, members=view.reported_members)))
     worse = by_raft
     if by_raft.tolerance is not None and by_list.tolerance is not None and by_list.tolerance < by_raft.tolerance:
         worse = by_list
 
     notes = []
     for dispute in view.disputed:
-        if dispute.never_votes:
+        if dispute.is_actually_learner:
             notes.append(f"{dispute.member.label} is listed as a voting member but never votes")
         else:
             notes.append(f"{dispute.member.label} is listed as a learner but votes")
@@ -149,148 +157,152 @@ def may_be_electing(view: ClusterView) -> bool:
     This is the case if a majority responds, but one of those members has no leader or did not respond to a read. Talos
     returns no member list during an election, so every queried endpoint then counts as a voting member.
     """
-    counts = count_ballot(view)
-    voters = len(view.answering) + len(view.silent) if counts.voters is None else counts.voters
-    return counts.answering >= quorum_size(voters) and any(
-        endpoint.quorum_read.failure_code in _UNANSWERED or not status_of(endpoint).leader_id
-        for endpoint in _voters_that_answer(view)
+    counts = count_responses(view)
+    voters = len(view.reachable) + len(view.unreachable) if counts.voters is None else counts.voters
+    return counts.responding >= quorum_size(voters) and any(
+        endpoint.quorum_read.failure_code in _NO_RESPONSE_CODES or not status_of(endpoint).leader_id
+        for endpoint in _reachable_voters(view)
     )
 
 
-def count_ballot(view: ClusterView) -> Ballot:
-    reachable_voters = _voters_that_answer(view)
-    reads = [endpoint.quorum_read for endpoint in view.answering if endpoint.quorum_read.was_asked]
-    return Ballot(
+def count_responses(view: ClusterView) -> QuorumCounts:
+    reachable_voters = _reachable_voters(view)
+    reads = [endpoint.quorum_read for endpoint in view.reachable if endpoint.quorum_read.was_attempted]
+    return QuorumCounts(
         voters=None if view.members is None else len(view.members.voters),
-        answering=len(reachable_voters),
+        responding=len(reachable_voters),
         agreeing=sum(_participates(endpoint) for endpoint in reachable_voters),
-        reads_asked=len(reads),
-        reads_proven=sum(_proves_quorum(endpoint) for endpoint in view.answering),
-        behind_leader=_behind_leader(reachable_voters),
-        any_answers=bool(view.answering),
+        reads_attempted=len(reads),
+        reads_confirmed=sum(_confirms_quorum(endpoint) for endpoint in view.reachable),
+        leader_group_size=_leader_group_size(reachable_voters),
+        any_responded=bool(view.reachable),
         # A learner never starts an election, so it keeps reporting its last leader indefinitely.
-        any_names_a_leader=any(status.leader_id for _, status in view.statuses if not status.is_learner),
-        refusing=_refusing(view),
+        any_has_leader=any(status.leader_id for _, status in view.statuses if not status.is_learner),
+        rejecting=_count_rejecting(view),
     )
 
 
 def _participates(endpoint: EndpointObservation) -> bool:
     if not status_of(endpoint).leader_id:
         return False
-    return endpoint.quorum_read.failure is None or _proves_quorum(endpoint)
+    return endpoint.quorum_read.failure is None or _confirms_quorum(endpoint)
 
 
-def _refusing(view: ClusterView) -> int:
+def _count_rejecting(view: ClusterView) -> int:
     """Count the voting members that are running but reject this client.
 
     A member is excluded if the metrics show that no peer is connected to it. Without a member list, every endpoint
     counts as a voting member.
     """
     if view.members is None:
-        return sum(refuses_us(endpoint) for endpoint in view.silent)
+        return sum(rejects_client(endpoint) for endpoint in view.unreachable)
 
     peer_maps = []
-    for endpoint in view.answering:
+    for endpoint in view.reachable:
         metrics = endpoint.http.metrics.value
         if metrics is not None and metrics.active_peers:
             peer_maps.append(metrics.active_peers)
-    rejecting_ids = [row.member.id for row in view.listed if not row.member.is_learner and row.refuses_us]
+    rejecting_ids = [row.member.id for row in view.listed if not row.member.is_learner and row.rejects_client]
     return sum(not peer_maps or any(peers.get(member_id) for peers in peer_maps) for member_id in rejecting_ids)
 
 
-def _voters_that_answer(view: ClusterView) -> list[EndpointObservation]:
+def _reachable_voters(view: ClusterView) -> list[EndpointObservation]:
     voters = None if view.members is None else {member.id for member in view.members.voters}
     return [endpoint for endpoint, status in view.statuses if (voters is None or status.member_id in voters)]
 
 
-def decide(counts: Ballot, *, inspect_nodes: str = _ASK_THE_NODES) -> Quorum:
+def decide_quorum(counts: QuorumCounts, *, inspect_nodes: str = _INSPECT_NODES_HINT) -> Quorum:
     """Return the quorum verdict for the counts. `inspect_nodes` is the hint to show if no member responds."""
-    if not counts.any_answers:
-        if counts.refusing:
-            return _undetermined(counts, f"{count(counts.refusing, 'member')} {counts.refuse}", _ASK_WITH_ACCESS)
+    if not counts.any_responded:
+        if counts.rejecting:
+            return _undetermined(
+                counts, f"{format_count(counts.rejecting, 'member')} {counts.rejection_phrase}", _FIX_CREDENTIALS_HINT
+            )
         return _undetermined(counts, "no member responded", inspect_nodes)
-    if counts.reads_proven:
-        return _held(counts)
+    if counts.reads_confirmed:
+        return _decide_with_quorum(counts)
     return _decide_without_read(counts)
 
 
-def _decide_without_read(counts: Ballot) -> Quorum:
+def _decide_without_read(counts: QuorumCounts) -> Quorum:
     """Return the verdict for a cluster whose members responded but did not complete a linearizable read."""
-    if counts.voters is None and (counts.any_names_a_leader or not counts.reads_asked):
+    if counts.voters is None and (counts.any_has_leader or not counts.reads_attempted):
         reason = "no member returned the member list, so the voting members are unknown"
-        return _undetermined(counts, reason, _ASK_AGAIN)
-    if not counts.reads_asked:
-        return _undetermined(counts, "no linearizable read was attempted", _ASK_AGAIN)
+        return _undetermined(counts, reason, _CONFIGURE_ENDPOINTS_HINT)
+    if not counts.reads_attempted:
+        return _undetermined(counts, "no linearizable read was attempted", _CONFIGURE_ENDPOINTS_HINT)
     if counts.voters is None:
         # Talos returns the member list only if the cluster has quorum.
         return _lost(counts, "the member list is unavailable, and no responding member has a leader")
     return _decide_by_majority(counts, counts.voters)
 
 
-def _decide_by_majority(counts: Ballot, voters: int) -> Quorum:
+def _decide_by_majority(counts: QuorumCounts, voters: int) -> Quorum:
     needed = quorum_size(voters)
-    responded = f"{_out_of(counts.answering, voters)} responded"
-    if counts.behind_leader >= needed:
+    responded = f"{_format_voter_count(counts.responding, voters)} responded"
+    if counts.leader_group_size >= needed:
         reason = "a majority of members agree on a leader, but every linearizable read timed out"
-        return _undetermined(counts, reason, _ASK_LONGER)
-    if counts.answering >= needed:
+        return _undetermined(counts, reason, _RETRY_HINT)
+    if counts.responding >= needed:
         return _lost(counts, f"{responded}, but too few agree on a reachable leader")
-    if counts.answering + counts.refusing >= needed:
-        return _undetermined(counts, f"{responded}, and {counts.refusing} {counts.refuse}", _ASK_WITH_ACCESS)
-    if counts.any_names_a_leader:
+    if counts.responding + counts.rejecting >= needed:
+        return _undetermined(
+            counts, f"{responded}, and {counts.rejecting} {counts.rejection_phrase}", _FIX_CREDENTIALS_HINT
+        )
+    if counts.any_has_leader:
         reason = f"{responded} and reported a leader, but no linearizable read succeeded"
-        return _undetermined(counts, reason, _ASK_LONGER)
+        return _undetermined(counts, reason, _RETRY_HINT)
     return _lost(counts, f"{responded} (quorum requires {needed}), and no responding member has a leader")
 
 
-def _undetermined(counts: Ballot, reason: str, next_step: str) -> Quorum:
-    return _counted(counts, QuorumVerdict.CANNOT_TELL, reason, would_tell=next_step)
+def _undetermined(counts: QuorumCounts, reason: str, next_step: str) -> Quorum:
+    return _build_quorum(counts, QuorumVerdict.CANNOT_TELL, reason, would_tell=next_step)
 
 
-def _lost(counts: Ballot, reason: str) -> Quorum:
-    return _counted(counts, QuorumVerdict.LOST_MAY_RETURN, reason)
+def _lost(counts: QuorumCounts, reason: str) -> Quorum:
+    return _build_quorum(counts, QuorumVerdict.LOST_MAY_RETURN, reason)
 
 
-def _held(counts: Ballot) -> Quorum:
+def _decide_with_quorum(counts: QuorumCounts) -> Quorum:
     if counts.voters is None:
         return Quorum(QuorumVerdict.HELD, "a linearizable read succeeded", view_is_partial=True)
     needed = quorum_size(counts.voters)
-    if counts.answering < needed:
+    if counts.responding < needed:
         reason = (
             "a linearizable read succeeded, but this machine got a response from only "
-            f"{_out_of(counts.answering, counts.voters)}"
+            f"{_format_voter_count(counts.responding, counts.voters)}"
         )
-        return _counted(counts, QuorumVerdict.HELD, reason, view_is_partial=True)
-    healthy = min(counts.voters, counts.agreeing + counts.refusing)
+        return _build_quorum(counts, QuorumVerdict.HELD, reason, view_is_partial=True)
+    healthy = min(counts.voters, counts.agreeing + counts.rejecting)
     tolerance = max(0, fault_tolerance(voters=counts.voters, healthy=healthy))
-    rejection_note = f", {counts.refusing} {counts.refuse}" if counts.refusing else ""
+    rejection_note = f", {counts.rejecting} {counts.rejection_phrase}" if counts.rejecting else ""
     reason = (
-        f"{_out_of(counts.agreeing, counts.voters)} {for_count(counts.agreeing, 'is', 'are')} active{rejection_note}, "
+        f"{_format_voter_count(counts.agreeing, counts.voters)} {singular_or_plural(counts.agreeing, 'is', 'are')} active{rejection_note}, "
         f"and quorum requires {needed}"
     )
     if counts.voters == 1:
         reason = "the only voting member is active"
     if counts.agreeing < needed:
-        reason = f"a linearizable read succeeded, but only {_out_of(counts.agreeing, counts.voters)} responded in time"
+        reason = f"a linearizable read succeeded, but only {_format_voter_count(counts.agreeing, counts.voters)} responded in time"
     verdict = QuorumVerdict.HELD if tolerance else QuorumVerdict.HELD_WITHOUT_TOLERANCE
-    return _counted(counts, verdict, reason, tolerance=tolerance)
+    return _build_quorum(counts, verdict, reason, tolerance=tolerance)
 
 
-def _out_of(number: int, voters: int) -> str:
-    return f"{number} of {count(voters, 'voting member')}"
+def _format_voter_count(number: int, voters: int) -> str:
+    return f"{number} of {format_count(voters, 'voting member')}"
 
 
-def _counted(counts: Ballot, verdict: QuorumVerdict, reason: str, **fields: Any) -> Quorum:
+def _build_quorum(counts: QuorumCounts, verdict: QuorumVerdict, reason: str, **fields: Any) -> Quorum:
     needed = None if counts.voters is None else quorum_size(counts.voters)
-    return Quorum(verdict, reason, counts.voters, needed, counts.answering, counts.agreeing, **fields)
+    return Quorum(verdict, reason, counts.voters, needed, counts.responding, counts.agreeing, **fields)
 
 
-def _proves_quorum(endpoint: EndpointObservation) -> bool:
+def _confirms_quorum(endpoint: EndpointObservation) -> bool:
     is_denied = endpoint.quorum_read.failure_code == AccessDenied.code
     return endpoint.quorum_read.is_known or (is_denied and bool(status_of(endpoint).leader_id))
 
 
-def _behind_leader(reachable_voters: list[EndpointObservation]) -> int:
+def _leader_group_size(reachable_voters: list[EndpointObservation]) -> int:
     statuses = [status_of(endpoint) for endpoint in reachable_voters]
     leaders = {status.member_id for status in statuses if status.is_leader}
     return max((sum(status.leader_id == leader for status in statuses) for leader in leaders), default=0)

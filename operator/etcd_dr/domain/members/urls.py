@@ -7,15 +7,15 @@ from ipaddress import ip_address
 from urllib.parse import urlsplit
 
 _CLIENT_PORT = 2379
-Place = tuple[str, int | None]
+HostPort = tuple[str, int | None]
 
 
-def same_place(left: str, right: str) -> bool:
+def same_host_port(left: str, right: str) -> bool:
     """Return whether two URLs have the same host and port, ignoring the scheme."""
-    return place_of(left) == place_of(right)
+    return url_host_port(left) == url_host_port(right)
 
 
-def place_of(url: str) -> Place:
+def url_host_port(url: str) -> HostPort:
     """Return the normalized host and port of a URL. The port is None if it is missing or invalid.
 
     A Talos URL (`talos://HOST:50000`) represents the node's etcd member, so it maps to the etcd client port.
@@ -34,5 +34,5 @@ def place_of(url: str) -> Place:
 
 
 def is_loopback(url: str) -> bool:
-    host = place_of(url)[0]
+    host = url_host_port(url)[0]
     return host in ("localhost", "::1") or host.startswith("127.")

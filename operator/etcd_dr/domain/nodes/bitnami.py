@@ -12,7 +12,7 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.nodes.statefulset import Document, StatefulSet, StatefulSetReport
 
-_RESTORES = "ETCD_DISASTER_RECOVERY"
+_DISASTER_RECOVERY_VARIABLE = "ETCD_DISASTER_RECOVERY"
 
 
 @dataclass(frozen=True, slots=True)
@@ -26,13 +26,13 @@ class ScriptSetting:
     name: str
     title: str
     harm: str
-    is_on: Callable[[Document, Mapping[str, str]], bool]
-    off: Document
+    is_enabled: Callable[[Document, Mapping[str, str]], bool]
+    disable_patch: Document
 
     def is_in_template(self, report: StatefulSetReport) -> bool:
-        return report.statefulset is not None and self._is_in(report.statefulset, report)
+        return report.statefulset is not None and self._is_enabled_in(report.statefulset, report)
 
-    def pods_with_it(self, report: StatefulSetReport) -> list[str]:
+    def affected_pods(self, report: StatefulSetReport) -> list[str]:
         """Return the names of the scheduled pods that have this setting enabled.
 
         Existing pods keep the setting even after it is removed from the template.
@@ -47,16 +47,16 @@ class ScriptSetting:
                 continue
             # Substitute the pod for the template, so that its variables are resolved in the same way.
             document = {**statefulset.document, "spec": {**statefulset.spec, "template": pod}}
-            if self._is_in(StatefulSet(document, statefulset.container_name), report):
+            if self._is_enabled_in(StatefulSet(document, statefulset.container_name), report):
                 names.append(name)
         return names
 
-    def _is_in(self, statefulset: StatefulSet, report: StatefulSetReport) -> bool:
-        return self.is_on(
+    def _is_enabled_in(self, statefulset: StatefulSet, report: StatefulSetReport) -> bool:
+        return self.is_enabled(
             statefulset.container, statefulset.command(statefulset.pod_name(0), report.values).environment
         )
 
-    def turn_off(self, report: StatefulSetReport) -> str:
+    def disable_command(self, report: StatefulSetReport) -> str:
         """Return the kubectl command that disables this setting in the pod template.
 
         The patch also sets the update strategy to OnDelete, so that no pod restarts.
@@ -64,21 +64,21 @@ class ScriptSetting:
         name = report.statefulset.container["name"] if report.statefulset else "etcd"
         spec = {
             "updateStrategy": {"type": "OnDelete", "rollingUpdate": None},
-            "template": {"spec": {"containers": [{"name": name, **self.off}]}},
+            "template": {"spec": {"containers": [{"name": name, **self.disable_patch}]}},
         }
         return report.kubectl(
             "patch", "statefulset", report.name, "-p", json.dumps({"spec": spec}, separators=(",", ":"))
         )
 
 
-def roll_pods(report: StatefulSetReport) -> str:
+def rolling_update_command(report: StatefulSetReport) -> str:
     """Return the kubectl command that rolls out the current template, one pod at a time."""
     return report.kubectl(
         "patch", "statefulset", report.name, "-p", '{"spec":{"updateStrategy":{"type":"RollingUpdate"}}}'
     )
 
 
-def _is_yes(value: str) -> bool:
+def _is_true(value: str) -> bool:
     return value.lower() in ("1", "yes", "true")
 
 
@@ -87,8 +87,8 @@ DISASTER_RECOVERY = ScriptSetting(
     "Bitnami's start script (disasterRecovery.enabled)",
     "replaces a member's data with Bitnami's latest snapshot if the member starts while most other members are "
     "unreachable",
-    lambda _, variables: _is_yes(variables.get(_RESTORES, "")),
-    {"env": [{"name": _RESTORES, "value": "no", "valueFrom": None}]},
+    lambda _, variables: _is_true(variables.get(_DISASTER_RECOVERY_VARIABLE, "")),
+    {"env": [{"name": _DISASTER_RECOVERY_VARIABLE, "value": "no", "valueFrom": None}]},
 )
 PRESTOP = ScriptSetting(
     "bitnami-prestop",
@@ -97,7 +97,7 @@ PRESTOP = ScriptSetting(
     "restored data",
     lambda container, variables: (
         "/scripts/etcd/prestop.sh" in str(container.get("lifecycle", {}).get("preStop"))
-        and not _is_yes(variables.get("ETCD_DISABLE_PRESTOP", ""))
+        and not _is_true(variables.get("ETCD_DISABLE_PRESTOP", ""))
     ),
     {"lifecycle": {"preStop": None}},
 )

@@ -53,7 +53,7 @@ RELEASES_BY_DISTRIBUTION = {
 }
 
 
-def releases() -> Iterator[tuple[str, str]]:
+def release_rows() -> Iterator[tuple[str, str]]:
     """Yield a (distribution release, etcd versions) table row for each minor release of each distribution."""
     for name, table in (("Kubernetes", KUBEADM_RELEASES), ("Talos", TALOS_RELEASES), ("k3s, RKE2", K3S_RELEASES)):
         for minor, entries in table.items():
@@ -64,7 +64,7 @@ def releases() -> Iterator[tuple[str, str]]:
             )
 
 
-def that_bring(etcd: EtcdVersion, distribution: str) -> str:
+def format_releases_with(etcd: EtcdVersion, distribution: str) -> str:
     """Describe the distribution's releases that include this etcd version or a later patch of it.
 
     For example: `1.32.12 and later patches, 1.33.8 to 1.33.10`.
@@ -74,7 +74,7 @@ def that_bring(etcd: EtcdVersion, distribution: str) -> str:
         patches = [
             patch
             for patch, text in entries
-            if (bundled := EtcdVersion.parse(text)) and bundled >= etcd and bundled.minor_line == etcd.minor_line
+            if (bundled := EtcdVersion.parse(text)) and bundled >= etcd and bundled.major_minor == etcd.major_minor
         ]
         if patches:
             next_patch = next((patch for patch, _ in entries if patch > patches[-1]), None)

@@ -13,9 +13,9 @@ from dataclasses import dataclass, field, replace
 from typing import Literal, Protocol
 
 from etcd_dr.domain.cluster import quorum_size
-from etcd_dr.domain.members.urls import is_loopback, place_of
-from etcd_dr.domain.nodes.distributions import Server
-from etcd_dr.domain.nodes.etcd import Launch
+from etcd_dr.domain.members.urls import is_loopback, url_host_port
+from etcd_dr.domain.nodes.distributions import DistributionServer
+from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.errors import NodeError
 
 _HOST_NAME = re.compile(r"[a-z0-9][a-z0-9._-]{0,252}|[0-9a-f]*:[0-9a-f:.]+", re.ASCII)
@@ -23,7 +23,7 @@ _WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104 - only compared
 _MAX_NAME_LENGTH = 63
 
 
-class ListedMember(Protocol):
+class MemberListEntry(Protocol):
     """An entry of a live or stored member list."""
 
     @property
@@ -37,7 +37,7 @@ class ListedMember(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class ClientFiles:
+class NodeClientFiles:
     """The paths of a CA bundle, a client certificate and its key on a node. Unset paths are empty."""
 
     cacert: str = ""
@@ -56,8 +56,8 @@ class NodeSetup:
 
     platform: Literal["static-pod", "systemd"]
     location: str
-    launch: Launch
-    client_files: tuple[ClientFiles, ...] = ()
+    launch: LaunchConfig
+    client_files: tuple[NodeClientFiles, ...] = ()
     encryption_config: str = ""
 
     @property
@@ -78,7 +78,7 @@ class DiscoveredNode:
     hosts: frozenset[str] = frozenset()
     is_local: bool = False
     setup: NodeSetup | None = None
-    server: Server | None = None
+    server: DistributionServer | None = None
     error: NodeError | None = field(default=None, compare=False)
 
     @property
@@ -90,7 +90,7 @@ class DiscoveredNode:
         """The value of --ssh-node that selects this node."""
         return f"{self.name}={self.address}"
 
-    def runs(self, member: ListedMember) -> bool:
+    def runs_member(self, member: MemberListEntry) -> bool:
         """Return whether the member belongs to this node."""
         if hosts := hosts_of(member):
             return not {self.address, *self.hosts}.isdisjoint(hosts)
@@ -107,7 +107,7 @@ def routable_hosts(urls: Iterable[str]) -> list[str]:
     hosts = []
     for url in urls:
         try:
-            host = place_of(url)[0]
+            host = url_host_port(url)[0]
         except ValueError:
             continue
         if _HOST_NAME.fullmatch(host) and host not in _WILDCARD_ADDRESSES and not is_loopback(url):
@@ -115,7 +115,7 @@ def routable_hosts(urls: Iterable[str]) -> list[str]:
     return hosts
 
 
-def hosts_of(member: ListedMember) -> list[str]:
+def hosts_of(member: MemberListEntry) -> list[str]:
     """Return a member's hosts. Client URLs come first, because peers may use a separate network."""
     return routable_hosts((*member.client_urls, *member.peer_urls))
 
@@ -125,23 +125,23 @@ def preferred_url(urls: Sequence[str]) -> str | None:
     return next((url for url in urls if routable_hosts([url])), next(iter(urls), None))
 
 
-def add_members(nodes: Sequence[DiscoveredNode], members: Iterable[ListedMember]) -> list[DiscoveredNode]:
+def add_members(nodes: Sequence[DiscoveredNode], members: Iterable[MemberListEntry]) -> list[DiscoveredNode]:
     """Return `nodes` followed by a node for each other member that has a usable address."""
     result = list(nodes)
     for member in members:
         hosts = hosts_of(member)
-        if hosts and not any(node.runs(member) for node in result):
+        if hosts and not any(node.runs_member(member) for node in result):
             result.append(DiscoveredNode(node_name(member.name or hosts[0]), hosts[0], frozenset(hosts)))
     return result
 
 
-def shared_member_count(members: Iterable[ListedMember], others: Iterable[ListedMember]) -> int:
+def shared_member_count(members: Iterable[MemberListEntry], others: Iterable[MemberListEntry]) -> int:
     """Return how many of `members` also appear in `others`, compared by peer URL."""
     peer_urls = {url for other in others for url in other.peer_urls}
     return sum(not peer_urls.isdisjoint(member.peer_urls) for member in members)
 
 
-def supersedes(live: Sequence[ListedMember], stored: Sequence[ListedMember]) -> bool:
+def supersedes(live: Sequence[MemberListEntry], stored: Sequence[MemberListEntry]) -> bool:
     """Return whether a live member list makes the stored one obsolete.
 
     A live list is not always complete. After it loses its data, the first kubeadm node bootstraps a new cluster with

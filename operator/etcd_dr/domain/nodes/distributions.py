@@ -19,10 +19,10 @@ from pathlib import PurePosixPath
 
 from etcd_dr.hints import ShellCommand, hint
 
-_TOKEN = "server/token"  # noqa: S105 - a path, not a secret
-_NOT_FOR_A_RESET = ("--server", "--cluster-reset", "--etcd-s3", "--token", "--agent-token", "--vpn-auth")
-_NAMES_ANOTHER = "--server|K3S_URL=|^.?server.? *:"
-FETCH_RAISED = "etcd-dr snapshot fetch --raised"
+_TOKEN_PATH = "server/token"  # noqa: S105 - a path, not a secret
+_FLAGS_OMITTED_FROM_RESET = ("--server", "--cluster-reset", "--etcd-s3", "--token", "--agent-token", "--vpn-auth")
+_JOIN_SETTING_PATTERN = "--server|K3S_URL=|^.?server.? *:"
+FETCH_WITH_REVISION_BUMP = "etcd-dr snapshot fetch --raised"
 """The command that downloads a snapshot with a revision bump, which these distributions cannot apply themselves.
 
 Callers append `--to FILE`.
@@ -42,19 +42,19 @@ class Distribution:
     program: str
     unit: str
     root: str
-    settings: str
+    config_file: str
     join_port: int
-    role: str = "server"
+    subcommand: str = "server"
     data: str = "server/db/etcd"
-    authority: str = "server/tls/etcd/server-ca.crt"
+    ca_certificate: str = "server/tls/etcd/server-ca.crt"
     certificate: str = "server/tls/etcd/client.crt"
     key: str = "server/tls/etcd/client.key"
-    token: str = _TOKEN
+    token: str = _TOKEN_PATH
     snapshots: str = "server/db/snapshots"
     metrics_url: str = "http://127.0.0.1:2381"
-    stop: str = ""
+    stop_command: str = ""
     kubectl: str = ""
-    told_in: str = ""
+    join_config_paths: str = ""
 
 
 K3S = Distribution(
@@ -62,47 +62,47 @@ K3S = Distribution(
     program="k3s",
     unit="k3s.service",
     root="/var/lib/rancher/k3s",
-    settings="/etc/rancher/k3s/config.yaml",
+    config_file="/etc/rancher/k3s/config.yaml",
     join_port=6443,
-    stop="systemctl stop k3s",
+    stop_command="systemctl stop k3s",
     kubectl="k3s kubectl",
-    told_in="/etc/rancher/k3s /etc/systemd/system/k3s.service*",
+    join_config_paths="/etc/rancher/k3s /etc/systemd/system/k3s.service*",
 )
 RKE2 = Distribution(
     "RKE2",
     program="rke2",
     unit="rke2-server.service",
     root="/var/lib/rancher/rke2",
-    settings="/etc/rancher/rke2/config.yaml",
+    config_file="/etc/rancher/rke2/config.yaml",
     join_port=9345,
     # Stopping the unit leaves the containers running, including etcd (rke2#963).
-    stop="systemctl stop rke2-server\nrke2-killall.sh",
+    stop_command="systemctl stop rke2-server\nrke2-killall.sh",
     kubectl="{root}/bin/kubectl --kubeconfig /etc/rancher/rke2/rke2.yaml",
-    told_in="/etc/rancher/rke2",
+    join_config_paths="/etc/rancher/rke2",
 )
 K0S = Distribution(
     "k0s",
     program="k0s",
     unit="k0scontroller.service",
     root="/var/lib/k0s",
-    settings="/etc/k0s/k0s.yaml",
+    config_file="/etc/k0s/k0s.yaml",
     join_port=9443,
-    role="controller",
+    subcommand="controller",
     data="etcd",
-    authority="pki/etcd/ca.crt",
+    ca_certificate="pki/etcd/ca.crt",
     certificate="pki/apiserver-etcd-client.crt",
     key="pki/apiserver-etcd-client.key",
     token="",
     snapshots="",
     metrics_url="",
-    stop="k0s stop",
+    stop_command="k0s stop",
     kubectl="k0s kubectl",
 )
 DISTRIBUTIONS = (K3S, RKE2, K0S)
 
 
 @dataclass(frozen=True, slots=True)
-class Server:
+class DistributionServer:
     """A k3s, RKE2 or k0s server. Unknown paths default to the distribution's standard locations.
 
     `flags` and `environment_files` come from the server's systemd unit. `join_url` is the `server:` setting. It is
@@ -113,11 +113,11 @@ class Server:
     root: str = ""
     flags: tuple[str, ...] = ()
     environment_files: tuple[str, ...] = ()
-    joins: str | None = None
+    join_url: str | None = None
 
-    def path(self, below: str) -> str:
+    def path(self, relative_path: str) -> str:
         """Resolve a path relative to the server's root directory."""
-        return f"{self.root or self.distribution.root}/{below}"
+        return f"{self.root or self.distribution.root}/{relative_path}"
 
     @property
     def data_dir(self) -> str:
@@ -133,7 +133,7 @@ class Server:
     def tls_files(self) -> tuple[str, str, str]:
         """The paths of the CA certificate, client certificate and key for connecting to etcd."""
         distribution = self.distribution
-        return self.path(distribution.authority), self.path(distribution.certificate), self.path(distribution.key)
+        return self.path(distribution.ca_certificate), self.path(distribution.certificate), self.path(distribution.key)
 
     @property
     def endpoint(self) -> str:
@@ -145,10 +145,10 @@ class Server:
         flags = zip(("--cacert", "--cert", "--key"), self.tls_files, strict=True)
         return " ".join([f"--endpoints {self.endpoint}", *(f"{flag} {shlex.quote(path)}" for flag, path in flags)])
 
-    def kubectl(self, words: str) -> str:
-        return f"{self.distribution.kubectl.format(root=self.root or self.distribution.root)} {words}"
+    def kubectl(self, arguments: str) -> str:
+        return f"{self.distribution.kubectl.format(root=self.root or self.distribution.root)} {arguments}"
 
-    def restore(self, file: str) -> str:
+    def restore_command(self, file: str) -> str:
         """Return the k3s or RKE2 command that restores a snapshot file as a single-member cluster.
 
         All servers must be stopped, and the `server:` setting must be unset. The command exits after the restore.
@@ -156,8 +156,8 @@ class Server:
         distribution = self.distribution
         words = [
             distribution.program,
-            distribution.role,
-            *_for_a_reset(self.flags),
+            distribution.subcommand,
+            *_reset_flags(self.flags),
             "--cluster-reset",
             "--etcd-s3=false",
         ]
@@ -170,25 +170,29 @@ class Server:
         return f"(set -a; {load_environment}; {command})"
 
     @property
-    def start(self) -> str:
+    def start_command(self) -> str:
         """The command that starts the server and its embedded etcd."""
         return f"systemctl start {self.distribution.unit.removesuffix('.service')}"
 
-    def join_anew(self, first: str = "a running server", *, has_data: bool = True, subject: str = "this server") -> str:
+    def rejoin_hint(
+        self, existing_server: str = "a running server", *, has_data: bool = True, subject: str = "this server"
+    ) -> str:
         """Return a hint for rejoining this server to `existing_server` as a new member."""
         distribution = self.distribution
         move_data = f"mv {self.data_dir} {self.data_dir}-$(date +%s) && " if has_data else ""
         return hint(
-            f"Join {subject} to {first} as a new member.",
-            f"Join one server at a time. The `server:` setting must point to {first} "
+            f"Join {subject} to {existing_server} as a new member.",
+            f"Join one server at a time. The `server:` setting must point to {existing_server} "
             f"(https://ADDRESS:{distribution.join_port}). "
             "Without this setting, the server bootstraps an empty cluster.",
             f"Run this command on {subject} (it does nothing if `server:` is not set):",
-            ShellCommand(f"grep -rqsE -e '{_NAMES_ANOTHER}' {distribution.told_in} && {move_data}{self.start}"),
+            ShellCommand(
+                f"grep -rqsE -e '{_JOIN_SETTING_PATTERN}' {distribution.join_config_paths} && {move_data}{self.start_command}"
+            ),
         )
 
     def restore_steps(
-        self, fetch: str = FETCH_RAISED, *, node: str = "", others: Mapping[str, bool] | None = None
+        self, fetch: str = FETCH_WITH_REVISION_BUMP, *, node: str = "", others: Mapping[str, bool] | None = None
     ) -> Iterator[str]:
         """Yield the manual steps for restoring a k3s or RKE2 cluster on this server.
 
@@ -199,14 +203,14 @@ class Server:
         prefix = f"{node}: " if node else ""
         file = "/root/etcd.db"
         location = "" if node else " on the server that you are restoring"
-        settings = f"$(ls {distribution.settings} {distribution.settings}.d/*.yaml 2>/dev/null)"
+        settings = f"$(ls {distribution.config_file} {distribution.config_file}.d/*.yaml 2>/dev/null)"
         yield hint(
             "Download the snapshot with a revision bump:",
             ShellCommand(f"{fetch} --to {file}"),
             f"Copy the file to the same path on {node or 'the server that you want to restore'}.",
         )
-        yield hint(f"Stop {distribution.name} and its etcd on every server:", ShellCommand(distribution.stop))
-        if self.joins != "":
+        yield hint(f"Stop {distribution.name} and its etcd on every server:", ShellCommand(distribution.stop_command))
+        if self.join_url != "":
             yield hint(
                 f"{prefix}Comment out the `server:` setting{location}, because it prevents a cluster reset:",
                 ShellCommand(f"sed -i -E 's/^.?server.? *:/#reset &/' {settings}"),
@@ -214,18 +218,18 @@ class Server:
         yield hint(
             f"{prefix}Restore the snapshot file{location}.",
             f"This command requires the server token ({self.token_file}) and exits when the restore is complete:",
-            ShellCommand(self.restore(file)),
+            ShellCommand(self.restore_command(file)),
         )
         yield hint(
             f"{prefix}Start {distribution.name}{location}, then wait until the readiness check prints `ok`:",
-            ShellCommand(self.start),
+            ShellCommand(self.start_command),
             ShellCommand(self.kubectl("get --raw /readyz")),
         )
         if others is None:
-            yield self.join_anew("the restored server", subject="each remaining server")
+            yield self.rejoin_hint("the restored server", subject="each remaining server")
         for other, has_data in (others or {}).items():
-            yield f"{other}: {self.join_anew(node or 'the restored server', has_data=has_data)}"
-        if self.joins != "":
+            yield f"{other}: {self.rejoin_hint(node or 'the restored server', has_data=has_data)}"
+        if self.join_url != "":
             yield hint(
                 f"{prefix}Re-enable the `server:` setting{location}:", ShellCommand(f"sed -i 's/^#reset //' {settings}")
             )
@@ -238,18 +242,18 @@ class Server:
         )
 
 
-def server_started_by(command: Sequence[str]) -> Server | None:
+def server_from_command(command: Sequence[str]) -> DistributionServer | None:
     """Parse a command line into a server, or return None if it does not start a k3s, RKE2 or k0s server."""
     # k3s rewrites its process title so that the first argument contains the entire command line.
     words = [word for part in command for word in part.split()]
     for distribution in DISTRIBUTIONS:
-        if words and PurePosixPath(words[0]).name == distribution.program and distribution.role in words[1:]:
-            flags = tuple(words[words.index(distribution.role) + 1 :])
-            return _configured(Server(distribution, flags=flags), _pairs(flags))
+        if words and PurePosixPath(words[0]).name == distribution.program and distribution.subcommand in words[1:]:
+            flags = tuple(words[words.index(distribution.subcommand) + 1 :])
+            return _apply_options(DistributionServer(distribution, flags=flags), _parse_flags(flags))
     return None
 
 
-def server_with(path: str) -> Server | None:
+def server_from_path(path: str) -> DistributionServer | None:
     """Infer a server from the path of its etcd data, certificates, token or snapshots.
 
     Returns None if the path matches no distribution. An ambiguous path under a custom root is attributed to RKE2,
@@ -261,7 +265,7 @@ def server_with(path: str) -> Server | None:
             None,
             (
                 distribution.data,
-                distribution.authority,
+                distribution.ca_certificate,
                 distribution.certificate,
                 distribution.key,
                 distribution.token,
@@ -270,23 +274,23 @@ def server_with(path: str) -> Server | None:
         ):
             root = path.rstrip("/").removesuffix(f"/{relative_path}")
             if root == distribution.root:
-                return Server(distribution)
+                return DistributionServer(distribution)
             # k0s paths match only under the default root, because kubeadm uses the same relative paths.
             if relative_path.startswith("server/") and path.rstrip("/") != root:
-                candidates.append(Server(distribution, root=root))
+                candidates.append(DistributionServer(distribution, root=root))
     fallback = candidates[0] if candidates else None
     return next((server for server in candidates if server.distribution.program in server.root), fallback)
 
 
-def server_of_unit(unit: str) -> Server | None:
+def server_from_unit(unit: str) -> DistributionServer | None:
     """Return the server for a systemd unit name, or None if no distribution uses that name."""
     for distribution in DISTRIBUTIONS:
         if distribution.unit.removesuffix(".service") == unit.removesuffix(".service"):
-            return Server(distribution)
+            return DistributionServer(distribution)
     return None
 
 
-def with_settings(server: Server, settings: Iterable[Mapping[str, object]]) -> Server:
+def with_settings(server: DistributionServer, settings: Iterable[Mapping[str, object]]) -> DistributionServer:
     """Return a copy of the server with its configuration files applied.
 
     `settings` contains config.yaml, followed by the files in config.yaml.d. Later files override earlier files, and
@@ -295,19 +299,19 @@ def with_settings(server: Server, settings: Iterable[Mapping[str, object]]) -> S
     options: dict[str, object] = {}
     for file_settings in settings:
         options |= {str(name).removesuffix("+"): value for name, value in file_settings.items()}
-    return _configured(replace(server, joins=server.joins or ""), options | _pairs(server.flags))
+    return _apply_options(replace(server, join_url=server.join_url or ""), options | _parse_flags(server.flags))
 
 
-def _configured(server: Server, options: Mapping[str, object]) -> Server:
+def _apply_options(server: DistributionServer, options: Mapping[str, object]) -> DistributionServer:
     join_url = options.get("server") or options.get("s")
     return replace(
         server,
         root=str(options.get("data-dir") or options.get("d") or server.root).rstrip("/"),
-        joins=str(join_url) if join_url else server.joins,
+        join_url=str(join_url) if join_url else server.join_url,
     )
 
 
-def _pairs(flags: Sequence[str]) -> dict[str, object]:
+def _parse_flags(flags: Sequence[str]) -> dict[str, object]:
     """Parse flags into a mapping from name to value. A flag without a value maps to `true`."""
     options: dict[str, object] = {}
     for flag, following in zip(flags, [*flags[1:], "-"], strict=False):
@@ -319,11 +323,11 @@ def _pairs(flags: Sequence[str]) -> dict[str, object]:
     return options
 
 
-def _for_a_reset(flags: Sequence[str]) -> Iterator[str]:
+def _reset_flags(flags: Sequence[str]) -> Iterator[str]:
     """Yield the arguments for a cluster reset, omitting flags that a reset rejects or that contain secrets."""
     is_dropped = False
     for flag in flags:
         if flag.startswith("-"):
-            is_dropped = flag.startswith(_NOT_FOR_A_RESET) or flag.partition("=")[0] in ("-s", "-t")
+            is_dropped = flag.startswith(_FLAGS_OMITTED_FROM_RESET) or flag.partition("=")[0] in ("-s", "-t")
         if not is_dropped:
             yield flag

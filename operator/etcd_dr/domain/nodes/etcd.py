@@ -10,10 +10,10 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from etcd_dr.domain.database import DatabasePeek
-from etcd_dr.domain.nodes.distributions import Server
+from etcd_dr.domain.nodes.distributions import DistributionServer
 from etcd_dr.errors import NodeFault
 
-COPY_HELD_OPEN = (
+COPY_DELETED_DATABASE = (
     "for f in /proc/$(pidof -s etcd)/fd/*; do case $(readlink $f) in *snap/db*) cp $f /root/etcd.db;; esac; done"
 )
 """The command that copies a deleted database that a running etcd still has open.
@@ -21,8 +21,8 @@ COPY_HELD_OPEN = (
 It must run before any snapshot attempt. etcd opens the file by path to send a snapshot, which fails or hangs up to
 3.5.16 and can crash etcd 3.4 (api/v3rpc/maintenance.go, Snapshot).
 """
-_BY_RECOVERY = ".etcd-dr-"
-_SWITCHES = ("force-new-cluster",)
+_RECOVERY_PATH_MARKER = ".etcd-dr-"
+_BOOLEAN_FLAGS = ("force-new-cluster",)
 """Boolean flags that must not consume the next argument as their value."""
 
 
@@ -37,7 +37,7 @@ def parse_flags(arguments: Sequence[str]) -> dict[str, str]:
         if argument.startswith("-") and argument.strip("-"):
             name, equals, value = argument.lstrip("-").partition("=")
             flags[name] = value if equals else "true"
-            pending_flag = None if equals or name in _SWITCHES else name
+            pending_flag = None if equals or name in _BOOLEAN_FLAGS else name
         elif pending_flag is not None:
             flags[pending_flag] = argument
             pending_flag = None
@@ -45,7 +45,7 @@ def parse_flags(arguments: Sequence[str]) -> dict[str, str]:
 
 
 @dataclass(frozen=True, slots=True)
-class WrittenSettings:
+class SettingsBySource:
     """etcd's settings, grouped by source.
 
     The source determines how a newer release handles an unknown setting. If --config-file is used, etcd ignores
@@ -58,7 +58,7 @@ class WrittenSettings:
 
 
 @dataclass(frozen=True, slots=True)
-class Launch:
+class LaunchConfig:
     """A node's etcd startup configuration, read from its manifest, systemd unit or command line.
 
     The name, directory and URL fields include etcd's defaults.
@@ -82,14 +82,14 @@ class Launch:
     """The URLs in --listen-peer-urls."""
     config_file: str = ""
     """The path of the --config-file on the node."""
-    server: Server | None = None
+    server: DistributionServer | None = None
     """The k3s, RKE2 or k0s server that manages etcd, if any. These servers must be recovered manually."""
     settings: Mapping[str, str] = field(default_factory=dict)
     """The explicitly configured settings, without defaults."""
-    written: WrittenSettings = field(default_factory=WrittenSettings)
+    settings_by_source: SettingsBySource = field(default_factory=SettingsBySource)
     ignored: tuple[str, ...] = ()
     """The flags and variables that --config-file overrides, each with the effective value."""
-    hidden: str = ""
+    uncertainty: str = ""
     """The reason why etcd's actual settings may differ from this configuration, if any."""
     force_flag_file: str = ""
     """The file that sets --force-new-cluster. Empty if the flag is not set or the file is unknown."""
@@ -108,7 +108,7 @@ class Launch:
         return members
 
 
-def refuse_forced(launch: Launch | None, *, node: str) -> None:
+def raise_if_forces_new_cluster(launch: LaunchConfig | None, *, node: str) -> None:
     """Raise NodeFault if etcd would start with --force-new-cluster, which removes all other members."""
     if launch is not None and launch.forces_new_cluster:
         raise NodeFault(
@@ -121,7 +121,7 @@ def refuse_forced(launch: Launch | None, *, node: str) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class ConfigFault:
+class ConfigFileFault:
     """An error in reading etcd's --config-file.
 
     `problem` is a phrase that follows the path in a message, such as `does not exist`. `line` is the line number of a
@@ -154,15 +154,15 @@ class DataState:
     """The paths of old data directories that a recovery or a user moved aside."""
     written_at: datetime | None = None
     """The last modification time of the newest WAL file or the database. The member was active until then."""
-    is_held_open: bool = False
+    has_deleted_open_files: bool = False
     """Whether a running etcd still has a deleted database or WAL open. If so, `peek` describes the open database."""
-    held_bytes: int | None = None
+    deleted_database_bytes: int | None = None
     """The size of the deleted database that etcd still has open."""
-    ends_soon: bool = False
+    will_exit_soon: bool = False
     """Whether the directory itself was deleted, which makes etcd exit within 30 seconds."""
     is_unused: bool = False
     """Whether etcd exited before it stored any cluster data, as after an interrupted first start or a failed join."""
-    begun_at: datetime | None = None
+    created_at: datetime | None = None
     """The creation time of the `member` directory, or None if unknown."""
 
     @property
@@ -174,7 +174,7 @@ class DataState:
         return not self.exists or (not self.has_wal and self.database_bytes is None and not self.damage)
 
     @property
-    def is_whole(self) -> bool:
+    def is_complete(self) -> bool:
         """Whether both the WAL and the database exist.
 
         If either is missing while etcd is running, it was deleted after startup.
@@ -182,19 +182,19 @@ class DataState:
         return self.has_wal and self.database_bytes is not None
 
     @property
-    def kept_by_recoveries(self) -> tuple[str, ...]:
+    def moved_by_recoveries(self) -> tuple[str, ...]:
         """The data directories that recoveries moved aside."""
-        return tuple(path for path in self.set_aside if _BY_RECOVERY in path)
+        return tuple(path for path in self.set_aside if _RECOVERY_PATH_MARKER in path)
 
     @property
-    def moved_by_people(self) -> tuple[str, ...]:
+    def moved_manually(self) -> tuple[str, ...]:
         """The neighboring directories that look like etcd's `member` directory and were not moved by a recovery."""
-        return tuple(path for path in self.set_aside if _BY_RECOVERY not in path)
+        return tuple(path for path in self.set_aside if _RECOVERY_PATH_MARKER not in path)
 
     @property
-    def lives_in_process(self) -> bool:
+    def is_lost_on_exit(self) -> bool:
         """Whether the database was deleted and will be lost when the etcd process that has it open exits."""
-        return self.is_held_open and self.database_bytes is None
+        return self.has_deleted_open_files and self.database_bytes is None
 
 
 @dataclass(frozen=True, slots=True)

@@ -5,30 +5,30 @@ from __future__ import annotations
 from pydantic import Field
 
 from etcd_dr.domain.auth_users import KnownUsers
-from etcd_dr.domain.cluster_content import ClusterContent
-from etcd_dr.domain.left_behind import KubernetesLeft
-from etcd_dr.domain.nodes.keys import NodeFiles
+from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
+from etcd_dr.domain.nodes.keys import NodeFingerprints
 from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.stale_state import StaleKubernetesState
 
 
 class Expectations(StoredRecord):
     """The environment that the database and its companion files depend on. A field is None if it was not checked."""
 
-    nodes: tuple[NodeFiles, ...] | None = Field(default=None, exclude_if=lambda value: value is None)
+    nodes: tuple[NodeFingerprints, ...] | None = Field(default=None, exclude_if=lambda value: value is None)
     """For each node, the public parts of its keys and CA certificates, and its API server's flags."""
     users: KnownUsers | None = None
     """The users in etcd's own authentication. Also None if authentication is disabled."""
-    left: KubernetesLeft | None = None
+    left: StaleKubernetesState | None = None
     """Resources outside the database that might not exist at the time of a restore.
 
     Also None if etcd has no Kubernetes data.
     """
     events: int | None = None
     """The number of keys that are Kubernetes events, which expire within hours."""
-    content: ClusterContent | None = Field(default=None, exclude_if=lambda value: value is None)
+    content: ClusterFingerprint | None = Field(default=None, exclude_if=lambda value: value is None)
     """Fingerprints that identify the cluster regardless of its etcd cluster ID. Each digest is the SHA-256 of
     `etcd-dr:<cluster>`, a zero byte and the value, so it does not disclose the value."""
 
-    def with_news(self, found: Expectations) -> Expectations:
+    def merged_with(self, newer: Expectations) -> Expectations:
         """Return a copy updated with the fields of `newer` that are not None."""
-        return self.replace(**{name: value for name, value in vars(found).items() if value is not None})
+        return self.replace(**{name: value for name, value in vars(newer).items() if value is not None})

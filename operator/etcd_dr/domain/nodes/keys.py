@@ -25,26 +25,26 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
     from cryptography.x509 import Certificate
 
-SIGNS = "service-account-signing-key-file"
-ACCEPTS = "service-account-key-file"
-ENCRYPTS = "encryption-provider-config"
-FLAGS = (
+SIGNING_KEY_FLAG = "service-account-signing-key-file"
+VERIFICATION_KEY_FLAG = "service-account-key-file"
+ENCRYPTION_CONFIG_FLAG = "encryption-provider-config"
+API_SERVER_FLAGS = (
     "service-account-issuer",
-    ACCEPTS,
-    SIGNS,
-    ENCRYPTS,
+    VERIFICATION_KEY_FLAG,
+    SIGNING_KEY_FLAG,
+    ENCRYPTION_CONFIG_FLAG,
     "etcd-prefix",
     "api-audiences",
     "service-cluster-ip-range",
 )
 """The kube-apiserver flags that must be compatible with the data in etcd."""
 
-_FLAG = re.compile(rf"""(?:^|[\s,\['"])--({"|".join(FLAGS)})[= ]['"]?([^\s'"]+)""")
+_FLAG = re.compile(rf"""(?:^|[\s,\['"])--({"|".join(API_SERVER_FLAGS)})[= ]['"]?([^\s'"]+)""")
 _TOKEN_KEY = re.compile(r"/(sa|service|service\.current|service[-_]?accounts?([-_]key)?)\.(key|pub|pem|crt)$")
 """Common service account key filenames: sa.key and sa.pub (kubeadm), service.key (k3s) and service-account.pem."""
-_MOST_AUTHORITIES = 16
+_MAX_CAS_PER_DIRECTORY = 16
 """A directory with more CAs than this is assumed to be the system trust store and is ignored."""
-_BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]{3,40})-----.*?-----END \1-----", re.DOTALL)
+_PEM_BLOCK = re.compile(rb"-----BEGIN ([A-Z0-9 ]{3,40})-----.*?-----END \1-----", re.DOTALL)
 
 
 class KeyFile(StoredRecord):
@@ -56,7 +56,7 @@ class KeyFile(StoredRecord):
     certificates: tuple[str, ...] = Field(default=(), exclude_if=lambda value: not value)
 
 
-class NodeFiles(StoredRecord):
+class NodeFingerprints(StoredRecord):
     """The key fingerprints and API server flags of one node.
 
     `node` is the origin that is recorded for the node's companion files.
@@ -70,23 +70,25 @@ class NodeFiles(StoredRecord):
     """The flags of the node's API server, without leading dashes."""
 
     @property
-    def accepted(self) -> frozenset[str]:
+    def verification_keys(self) -> frozenset[str]:
         """The fingerprints of the keys that the API server uses to verify tokens. Empty if unknown."""
         public = [file for file in self.token_keys if not file.is_private]
-        return self._keys_by(ACCEPTS, public or self.token_keys)
+        return self._keys_for_flag(VERIFICATION_KEY_FLAG, public or self.token_keys)
 
     @property
-    def signing(self) -> frozenset[str]:
+    def signing_keys(self) -> frozenset[str]:
         """The fingerprints of the keys that sign new tokens. Empty if unknown."""
-        return self._keys_by(SIGNS, [file for file in self.token_keys if file.is_private])
+        return self._keys_for_flag(SIGNING_KEY_FLAG, [file for file in self.token_keys if file.is_private])
 
-    def _keys_by(self, flag: str, default_files: Iterable[KeyFile]) -> frozenset[str]:
+    def _keys_for_flag(self, flag: str, default_files: Iterable[KeyFile]) -> frozenset[str]:
         key_paths = self.flags.get(flag, ())
         files = [file for file in self.token_keys if file.path in key_paths]
         return frozenset(key for file in files or default_files for key in file.keys)
 
 
-def describe_files(node: str, files: Mapping[str, bytes], *, token_paths: Iterable[str] = ()) -> NodeFiles:
+def fingerprint_node_files(
+    node: str, files: Mapping[str, bytes], *, token_paths: Iterable[str] = ()
+) -> NodeFingerprints:
     """Extract key fingerprints and API server flags from a node's files, which are keyed by absolute path.
 
     Service account keys are recognized by `token_paths`, by the API server's flags or by common filenames.
@@ -94,11 +96,11 @@ def describe_files(node: str, files: Mapping[str, bytes], *, token_paths: Iterab
     flags: dict[str, tuple[str, ...]] = {}
     for body in files.values():
         flags |= read_flags(body)
-    key_paths = {*token_paths, *flags.get(ACCEPTS, ()), *flags.get(SIGNS, ())}
+    key_paths = {*token_paths, *flags.get(VERIFICATION_KEY_FLAG, ()), *flags.get(SIGNING_KEY_FLAG, ())}
     tokens = []
     authorities = []
     for path, body in sorted(files.items()):
-        parts = read_public_parts(body)
+        parts = fingerprint_pem(body)
         if not parts:
             continue
         keys = tuple(dict.fromkeys(part.key for part in parts))
@@ -110,8 +112,10 @@ def describe_files(node: str, files: Mapping[str, bytes], *, token_paths: Iterab
     ca_counts: Counter[str] = Counter()
     for file in authorities:
         ca_counts[file.path.rpartition("/")[0]] += len(file.keys)
-    cluster_cas = tuple(file for file in authorities if ca_counts[file.path.rpartition("/")[0]] <= _MOST_AUTHORITIES)
-    return NodeFiles(node=node, token_keys=tuple(tokens), authorities=cluster_cas, flags=flags)
+    cluster_cas = tuple(
+        file for file in authorities if ca_counts[file.path.rpartition("/")[0]] <= _MAX_CAS_PER_DIRECTORY
+    )
+    return NodeFingerprints(node=node, token_keys=tuple(tokens), authorities=cluster_cas, flags=flags)
 
 
 def read_flags(body: bytes) -> dict[str, tuple[str, ...]]:
@@ -126,7 +130,7 @@ def read_flags(body: bytes) -> dict[str, tuple[str, ...]]:
 
 
 @dataclass(frozen=True, slots=True)
-class PublicPart:
+class PemFingerprint:
     """The fingerprints of one PEM block. `certificate` is empty if the block contains only a key."""
 
     key: str
@@ -135,12 +139,12 @@ class PublicPart:
     is_authority: bool = False
 
 
-def read_public_parts(body: bytes) -> tuple[PublicPart, ...]:
+def fingerprint_pem(body: bytes) -> tuple[PemFingerprint, ...]:
     """Return the fingerprints of each key and certificate in a PEM file, or an empty tuple for other formats."""
-    return tuple(_parts(body)) if b"-----BEGIN " in body else ()
+    return tuple(_fingerprint_blocks(body)) if b"-----BEGIN " in body else ()
 
 
-def _parts(body: bytes) -> Iterator[PublicPart]:
+def _fingerprint_blocks(body: bytes) -> Iterator[PemFingerprint]:
     # cryptography is slow to import, and most commands do not read keys.
     from cryptography.exceptions import UnsupportedAlgorithm  # noqa: PLC0415
     from cryptography.hazmat.primitives.serialization import (  # noqa: PLC0415
@@ -151,7 +155,7 @@ def _parts(body: bytes) -> Iterator[PublicPart]:
     )
     from cryptography.x509 import load_pem_x509_certificate  # noqa: PLC0415
 
-    for block in _BLOCK.finditer(body):
+    for block in _PEM_BLOCK.finditer(body):
         kind = block[1]
         text = block[0]
         key: PublicKeyTypes
@@ -162,7 +166,7 @@ def _parts(body: bytes) -> Iterator[PublicPart]:
                 parsed = load_pem_x509_certificate(text)
                 certificate = hashlib.sha256(parsed.public_bytes(Encoding.DER)).hexdigest()
                 key = parsed.public_key()
-                is_authority = _may_sign(parsed)
+                is_authority = _is_ca(parsed)
             elif kind.endswith(b"PRIVATE KEY"):
                 key = load_pem_private_key(text, password=None).public_key()
             elif kind.endswith(b"PUBLIC KEY"):
@@ -172,7 +176,7 @@ def _parts(body: bytes) -> Iterator[PublicPart]:
             der = key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)
         except (ValueError, TypeError, UnsupportedAlgorithm):
             continue
-        yield PublicPart(
+        yield PemFingerprint(
             key=hashlib.sha256(der).hexdigest(),
             is_private=kind.endswith(b"PRIVATE KEY"),
             certificate=certificate,
@@ -180,7 +184,7 @@ def _parts(body: bytes) -> Iterator[PublicPart]:
         )
 
 
-def _may_sign(certificate: Certificate) -> bool:
+def _is_ca(certificate: Certificate) -> bool:
     from cryptography.x509 import BasicConstraints, ExtensionNotFound  # noqa: PLC0415 - cryptography is slow to import
 
     try:

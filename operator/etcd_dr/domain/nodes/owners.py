@@ -23,7 +23,7 @@ class OwnerState(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Owner:
+class OwningController:
     """A controller or script that must be paused during a recovery.
 
     `name` identifies the type of controller, and `title` describes the specific object. `harm` completes a sentence
@@ -35,10 +35,10 @@ class Owner:
     title: str
     harm: str
     state: OwnerState
-    pause: tuple[str, ...] = ()
-    wake: tuple[str, ...] = ()
-    why_unknown: str = ""
-    say: str = ""
+    pause_commands: tuple[str, ...] = ()
+    resume_commands: tuple[str, ...] = ()
+    unknown_reason: str = ""
+    confirm_command: str = ""
 
     @property
     def is_paused(self) -> bool:
@@ -49,35 +49,35 @@ class Owner:
         """A hint that explains what the owner does and how to pause it."""
         harm = f"{self.title[:1].upper()}{self.title[1:]} {self.harm}."
         advice = hint(
-            f"{harm} To pause {self.title} before you continue, run:" if self.pause else harm,
-            *map(ShellCommand, self.pause),
+            f"{harm} To pause {self.title} before you continue, run:" if self.pause_commands else harm,
+            *map(ShellCommand, self.pause_commands),
         )
-        if not self.say:
+        if not self.confirm_command:
             return advice
         return hint(
             advice,
-            f"etcd-dr cannot determine whether {self.title} is paused ({self.why_unknown}). To confirm that you have "
+            f"etcd-dr cannot determine whether {self.title} is paused ({self.unknown_reason}). To confirm that you have "
             "paused it, run:",
-            ShellCommand(self.say),
+            ShellCommand(self.confirm_command),
         )
 
 
-def to_pause(owners: Iterable[Owner]) -> tuple[str, ...]:
+def pause_hints(owners: Iterable[OwningController]) -> tuple[str, ...]:
     """Return a hint for pausing each controller that is not paused yet."""
     return tuple(owner.advice for owner in owners if not owner.is_paused)
 
 
-def to_wake(owners: Iterable[Owner]) -> tuple[str, ...]:
+def resume_hints(owners: Iterable[OwningController]) -> tuple[str, ...]:
     """Return hints for resuming the controllers after a recovery, in the reverse of the order for pausing them."""
     hints = [
-        hint(f"After all members are healthy, resume {owner.title}:", *map(ShellCommand, owner.wake))
+        hint(f"After all members are healthy, resume {owner.title}:", *map(ShellCommand, owner.resume_commands))
         for owner in owners
-        if owner.wake
+        if owner.resume_commands
     ]
     return tuple(reversed(hints))
 
 
-def refuse_unpaused(owners: Iterable[Owner], *, statefulset: str) -> None:
+def raise_if_not_paused(owners: Iterable[OwningController], *, statefulset: str) -> None:
     """Raise OwnerActive if any of the controllers is not paused."""
     if active := [owner for owner in owners if not owner.is_paused]:
         raise OwnerActive(
@@ -85,7 +85,7 @@ def refuse_unpaused(owners: Iterable[Owner], *, statefulset: str) -> None:
             f"{', '.join(owner.title for owner in active)}",
             subject=f"StatefulSet {statefulset}",
             next_step=hint(
-                *to_pause(active), "Nothing was changed. After you pause the controllers or scripts, try again."
+                *pause_hints(active), "Nothing was changed. After you pause the controllers or scripts, try again."
             ),
             context={"owners": ", ".join(owner.name for owner in active)},
         )

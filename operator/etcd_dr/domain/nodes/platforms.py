@@ -19,18 +19,18 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.observation import CertificateRole
-from etcd_dr.domain.nodes.bundled_etcd import that_bring
-from etcd_dr.domain.nodes.distributions import K3S, RKE2, Server
-from etcd_dr.domain.text import host_and_port
+from etcd_dr.domain.nodes.bundled_etcd import format_releases_with
+from etcd_dr.domain.nodes.distributions import K3S, RKE2, DistributionServer
+from etcd_dr.domain.text import join_host_port
 from etcd_dr.hints import ShellCommand, hint
 
-DrivenPlatform = Literal["static-pod", "systemd", "local", "pods"]
+ConfigurablePlatform = Literal["static-pod", "systemd", "local", "pods"]
 """The valid values of `control_plane.platform`."""
 
 ETCD_UNITS = ("etcd.service", "etcd-member.service")
 """The systemd units that are detected automatically. Flatcar uses etcd-member.service."""
 
-_RENEW: Mapping[str, str] = {
+_RENEWAL_HINTS: Mapping[str, str] = {
     "server": "Renew the certificate. Do not restart anything else until it is renewed.",
     "peer": "Renew the certificate before the members need to reconnect to each other.",
     "client": (
@@ -39,7 +39,7 @@ _RENEW: Mapping[str, str] = {
     ),
     "ca": "Plan a CA rotation. Add the new CA to every CA bundle first, then issue new certificates.",
 }
-_KUBEADM_RENEWS: Mapping[str, str] = {
+_KUBEADM_RENEWAL_HINTS: Mapping[str, str] = {
     "server": hint("On kubeadm, run:", ShellCommand("kubeadm certs renew etcd-server")),
     "peer": hint("On kubeadm, run:", ShellCommand("kubeadm certs renew etcd-peer")),
     "client": hint(
@@ -70,26 +70,26 @@ class Platform:
     """Whether nodes are managed through the Talos API instead of a shell. That API omits the etcd cluster ID."""
     distribution: ClassVar[str] = ""
     """The distribution that includes etcd, as a key of `RELEASES_BY_DISTRIBUTION`. Empty for standalone etcd."""
-    takes_any_etcd: ClassVar[bool] = True
+    supports_any_etcd_version: ClassVar[bool] = True
     """Whether the etcd version can be chosen independently of the distribution's release."""
-    compacts: ClassVar[bool] = True
+    supports_compaction: ClassVar[bool] = True
     """Whether the platform has a command for compacting etcd's history."""
-    is_examined: ClassVar[bool] = True
+    supports_doctor: ClassVar[bool] = True
     """Whether `etcd-dr doctor` inspects the nodes on this platform."""
-    takes_built_files: ClassVar[bool] = False
+    uses_local_files: ClassVar[bool] = False
     """Whether etcd runs on the local machine and can use the restored files without a transfer."""
-    makes_members_anew: ClassVar[bool] = False
+    recreates_members: ClassVar[bool] = False
     """Whether the platform automatically restarts a member on an empty disk after the old disk is lost.
 
     Blocking pod scheduling prevents this.
     """
-    look_seconds: ClassVar[float] = 30.0
+    inspection_timeout_seconds: ClassVar[float] = 30.0
     """The timeout for inspecting one node during a recovery, including the login."""
-    reload: ClassVar[str] = ""
+    reload_command: ClassVar[str] = ""
     """The command that reloads changed etcd settings. Empty if no reload is needed."""
     timings: ClassVar[Mapping[str, float]] = {}
     """Overrides for the default durations and transfer rates in recovery time estimates."""
-    settings: ClassVar[str] = (
+    settings_location: ClassVar[str] = (
         "the etcd manifest (/etc/kubernetes/manifests/etcd.yaml) or systemd unit (`systemctl cat etcd`)"
     )
     """A description of where etcd's flags are configured, for use in messages."""
@@ -131,41 +131,43 @@ class Platform:
         """Return a command that compacts the history and waits for completion. Requires `supports_compaction`."""
         return self.etcdctl(endpoint, "compaction", "--physical", "--command-timeout=10m", str(revision))
 
-    def make_room_by_hand(self) -> str:
+    def clear_nospace_commands(self) -> str:
         """Return the commands that compact, defragment and disarm the NOSPACE alarm.
 
         The commands run on a node and look up the current revision themselves.
         """
-        revision = f"$({self.on_any_member('endpoint status -w fields')} | sed -n s/.Revision..:.//p | tail -n 1)"
+        revision = (
+            f"$({self.etcdctl_on_any_member('endpoint status -w fields')} | sed -n s/.Revision..:.//p | tail -n 1)"
+        )
         steps = (
             f"compaction --physical --command-timeout=10m {revision}",
             "defrag --cluster --command-timeout=10m",
             "alarm disarm",
         )
-        return "\n".join(map(self.on_any_member, steps))
+        return "\n".join(map(self.etcdctl_on_any_member, steps))
 
-    def on_any_member(self, words: str) -> str:
+    def etcdctl_on_any_member(self, arguments: str) -> str:
         """Return an etcdctl command that does not target a specific member."""
-        return f"etcdctl {words}"
+        return f"etcdctl {arguments}"
 
-    def downgrade(self, words: str) -> str:
+    def downgrade(self, arguments: str) -> str:
         """Return a `downgrade` command for etcd 3.6 or later."""
-        return self.on_any_member(f"downgrade {words}")
+        return self.etcdctl_on_any_member(f"downgrade {arguments}")
 
-    def cancel_downgrade_of_old(self) -> str:
+    def cancel_downgrade_on_3_5(self) -> str:
         """Return the command that cancels a downgrade on etcd 3.5, whose bundled etcdctl lacks this subcommand."""
         return "etcdctl downgrade cancel"
 
     def remove_member(self, member_id: str) -> str:
-        return self.on_any_member(f"member remove {member_id}")
+        return self.etcdctl_on_any_member(f"member remove {member_id}")
 
-    def add_member(self) -> str:
+    def add_member_hint(self) -> str:
         """Return a hint for adding a member."""
         return hint(
             "Add the new member as a learner:", ShellCommand("etcdctl member add NAME --learner --peer-urls=URL")
         )
 
-    def join_anew(self) -> str:
+    def rejoin_hint(self) -> str:
         """Return a hint for rejoining a node that is empty or no longer a member."""
         return hint(
             "Make sure that etcd is stopped on the node, and move its data directory aside. Then add the node as a "
@@ -173,11 +175,11 @@ class Platform:
             ShellCommand("etcdctl member add --learner NAME --peer-urls=URL"),
         )
 
-    def promote(self, member_id: str) -> str:
+    def promote_hint(self, member_id: str) -> str:
         """Return a hint for promoting a learner."""
         return hint(
             "After the learner has caught up, promote it:",
-            ShellCommand(self.on_any_member(f"member promote {member_id}")),
+            ShellCommand(self.etcdctl_on_any_member(f"member promote {member_id}")),
         )
 
     def releases_with(self, release: str) -> str:
@@ -185,13 +187,13 @@ class Platform:
 
         Only the first word of `release` is parsed. Returns an empty string if the platform can run any etcd version.
         """
-        if self.takes_any_etcd:
+        if self.supports_any_etcd_version:
             return ""
         etcd = EtcdVersion.parse(release.partition(" ")[0])
-        releases = that_bring(etcd, self.distribution) if etcd is not None else ""
+        releases = format_releases_with(etcd, self.distribution) if etcd is not None else ""
         return f" ({self.distribution} {releases})" if releases else " (see `etcd-dr docs etcd-releases`)"
 
-    def run_release(self, release: str, *, program: str = "") -> str:
+    def change_version_hint(self, release: str, *, program: str = "") -> str:
         """Return a hint for running another etcd version on a node. `program` is its binary or image, if known."""
         program_note = f" ({program})" if program else ""
         return hint(
@@ -200,38 +202,38 @@ class Platform:
             ShellCommand("systemctl restart etcd"),
         )
 
-    def renew_raft_snapshots(self) -> str:
+    def force_raft_snapshot_hint(self) -> str:
         """Return a hint for forcing each member to write a new Raft snapshot."""
         return (
             "To force a raft snapshot, restart etcd with --snapshot-count=1 and write a few keys. Then restart etcd "
             "without that flag. Do this on one member at a time."
         )
 
-    def choose_release(self, release: str) -> str:
+    def select_version_hint(self, release: str) -> str:
         """Return a hint for selecting the etcd version that a distribution upgrade installs, or an empty string."""
-        if self.takes_any_etcd:
+        if self.supports_any_etcd_version:
             return ""
         return (
             f"Upgrade to a release of {self.distribution} that includes this etcd version{self.releases_with(release)}."
         )
 
-    def see_the_process(self, endpoint: str | None = None) -> str:
+    def process_status_commands(self, endpoint: str | None = None) -> str:
         """Return the commands that show etcd's process status and log, for the node at `endpoint` if specified."""
         return self.process_and_log.replace("NODE", _host(endpoint) if endpoint else "NODE")
 
-    def show_file(self, path: str) -> str:
+    def show_certificate_file(self, path: str) -> str:
         """Return a command that shows the certificate in a local file."""
         return f"openssl x509 -noout -subject -issuer -dates -in {path}"
 
-    def renew(self, role: CertificateRole) -> str:
+    def renew_certificate_hint(self, role: CertificateRole) -> str:
         """Return a hint for renewing a certificate."""
-        return hint(_RENEW[role], _KUBEADM_RENEWS.get(role))
+        return hint(_RENEWAL_HINTS[role], _KUBEADM_RENEWAL_HINTS.get(role))
 
 
-class Local(Platform):
+class LocalPlatform(Platform):
     """etcd runs as processes on the local machine, for demos and tests."""
 
-    takes_built_files = True
+    uses_local_files = True
     timings: ClassVar[Mapping[str, float]] = {
         "place_bytes_per_second": 400e6,
         "fence_seconds": 1,
@@ -240,35 +242,35 @@ class Local(Platform):
         "election_seconds": 2,
     }
 
-    def run_release(self, release: str, *, program: str = "") -> str:
+    def change_version_hint(self, release: str, *, program: str = "") -> str:
         return f"Stop etcd, then start etcd {release}{f' ({program})' if program else ''} with the same settings."
 
-    def renew(self, role: CertificateRole) -> str:
-        return _RENEW[role]
+    def renew_certificate_hint(self, role: CertificateRole) -> str:
+        return _RENEWAL_HINTS[role]
 
 
-class Systemd(Platform):
+class SystemdPlatform(Platform):
     """etcd runs as a systemd unit. etcdctl commands rely on ETCDCTL_* variables for their TLS settings."""
 
-    reload = "systemctl daemon-reload"
+    reload_command = "systemctl daemon-reload"
     start_etcd = "systemctl start --no-block etcd"
     stop_etcd = "systemctl stop etcd"
     restart_etcd = "systemctl restart --no-block etcd"
     timings: ClassVar[Mapping[str, float]] = {"fence_seconds": 5, "stop_seconds": 5, "start_seconds": 3}
-    settings = "the etcd systemd unit or its environment file (`systemctl cat etcd`)"
+    settings_location = "the etcd systemd unit or its environment file (`systemctl cat etcd`)"
     process_and_log = "systemctl status etcd\njournalctl -u etcd --since -15min"
 
-    def renew(self, role: CertificateRole) -> str:
-        return _RENEW[role]
+    def renew_certificate_hint(self, role: CertificateRole) -> str:
+        return _RENEWAL_HINTS[role]
 
 
-class StaticPod(Platform):
+class StaticPodPlatform(Platform):
     """etcd runs as a static pod. etcdctl commands run in the etcd container with kubeadm's certificates."""
 
     has_kubelet = True
     distribution = "Kubernetes"
     timings: ClassVar[Mapping[str, float]] = {"fence_seconds": 6, "stop_seconds": 8, "start_seconds": 4}
-    settings = (
+    settings_location = (
         "/etc/kubernetes/manifests/etcd.yaml on the node (also change etcd.local.extraArgs in the kubeadm-config "
         "ConfigMap, from which kubeadm regenerates that file)"
     )
@@ -296,15 +298,15 @@ class StaticPod(Platform):
     )
 
     def etcdctl(self, endpoint: str, *arguments: str) -> str:
-        return self.on_any_member(shlex.join([f"--endpoints={endpoint}", *arguments]))
+        return self.etcdctl_on_any_member(shlex.join([f"--endpoints={endpoint}", *arguments]))
 
-    def on_any_member(self, words: str) -> str:
-        return f"crictl exec $(crictl ps -q --name '^etcd$') {self._ETCDCTL} {words}"
+    def etcdctl_on_any_member(self, arguments: str) -> str:
+        return f"crictl exec $(crictl ps -q --name '^etcd$') {self._ETCDCTL} {arguments}"
 
-    def cancel_downgrade_of_old(self) -> str:
+    def cancel_downgrade_on_3_5(self) -> str:
         return f"{self._ETCDCTL} downgrade cancel"
 
-    def run_release(self, release: str, *, program: str = "") -> str:
+    def change_version_hint(self, release: str, *, program: str = "") -> str:
         return (
             "In /etc/kubernetes/manifests/etcd.yaml, set the image to etcd "
             f"{release}{f' ({program})' if program else ''} and remove any settings that this version does not "
@@ -312,14 +314,14 @@ class StaticPod(Platform):
             "upgrade, see /etc/kubernetes/tmp/kubeadm-backup-manifests-*."
         )
 
-    def renew_raft_snapshots(self) -> str:
+    def force_raft_snapshot_hint(self) -> str:
         return (
             "To force a raft snapshot, add --snapshot-count=1 to the command in "
             "/etc/kubernetes/manifests/etcd.yaml. Wait two minutes so that Kubernetes makes enough writes, then "
             "remove the flag. Do this on one node at a time."
         )
 
-    def choose_release(self, release: str) -> str:
+    def select_version_hint(self, release: str) -> str:
         return hint(
             "To make kubeadm install this version, set etcd.local.imageTag in its configuration, for example to "
             f"{release}-0:",
@@ -327,10 +329,10 @@ class StaticPod(Platform):
             "Remove the setting after the upgrade. Otherwise, etcd stays pinned to that version.",
         )
 
-    def add_member(self) -> str:
+    def add_member_hint(self) -> str:
         return hint("On the new node, join the control plane:", ShellCommand("kubeadm join ... --control-plane"))
 
-    def join_anew(self) -> str:
+    def rejoin_hint(self) -> str:
         return hint(
             "Join the node with kubeadm. First, get the join command and the certificate key on another "
             "control-plane node:",
@@ -344,11 +346,11 @@ class StaticPod(Platform):
         )
 
 
-class Pods(Platform):
+class StatefulSetPlatform(Platform):
     """etcd runs as a StatefulSet. etcdctl commands run in a pod and rely on its ETCDCTL_* variables for TLS."""
 
-    makes_members_anew = True
-    look_seconds = 90.0  # The utility pod may need to pull an image and attach a volume.
+    recreates_members = True
+    inspection_timeout_seconds = 90.0  # The utility pod may need to pull an image and attach a volume.
     timings: ClassVar[Mapping[str, float]] = {
         "place_bytes_per_second": 15e6,
         "fence_seconds": 0,
@@ -356,7 +358,7 @@ class Pods(Platform):
         "start_seconds": 10,
         "election_seconds": 20,
     }
-    settings = "the StatefulSet's pod template or the Helm chart's values"
+    settings_location = "the StatefulSet's pod template or the Helm chart's values"
     start_and_log = "kubectl -n NAMESPACE get pod POD -o yaml\nkubectl -n NAMESPACE logs POD --tail=50"
     process_and_log = "kubectl -n NAMESPACE describe pod POD\nkubectl -n NAMESPACE logs POD --tail=50"
     start_etcd = "etcd-dr recover run --method start"
@@ -365,38 +367,38 @@ class Pods(Platform):
     renew_all = "Use the same CA, the same names (CN and SANs) and the same Secret."
 
     def etcdctl(self, endpoint: str, *arguments: str) -> str:
-        return self.on_any_member(shlex.join([f"--endpoints={endpoint}", *arguments]))
+        return self.etcdctl_on_any_member(shlex.join([f"--endpoints={endpoint}", *arguments]))
 
-    def on_any_member(self, words: str) -> str:
-        return f"kubectl -n NAMESPACE exec POD -- etcdctl {words}"
+    def etcdctl_on_any_member(self, arguments: str) -> str:
+        return f"kubectl -n NAMESPACE exec POD -- etcdctl {arguments}"
 
-    def join_anew(self) -> str:
+    def rejoin_hint(self) -> str:
         return hint("Replace the member:", ShellCommand("etcd-dr recover run --method replace"))
 
-    def run_release(self, release: str, *, program: str = "") -> str:
+    def change_version_hint(self, release: str, *, program: str = "") -> str:
         return (
             "In the StatefulSet's pod template, set the image to etcd "
             f"{release}{f' ({program})' if program else ''}, and use only settings that this version supports."
         )
 
-    def renew_raft_snapshots(self) -> str:
+    def force_raft_snapshot_hint(self) -> str:
         return (
             "To force a raft snapshot, add --snapshot-count=1 to the StatefulSet's pod template. After all pods run "
             "with the flag, write a few keys. Then remove the flag."
         )
 
-    def renew(self, role: CertificateRole) -> str:
-        return _RENEW[role]
+    def renew_certificate_hint(self, role: CertificateRole) -> str:
+        return _RENEWAL_HINTS[role]
 
 
-class Talos(Platform):
+class TalosPlatform(Platform):
     """etcd runs as a Talos service. Hints suggest alternatives for operations that the Talos API lacks."""
 
     has_machine_api = True
     distribution = "Talos"
-    takes_any_etcd = False
-    compacts = False
-    settings = "cluster.etcd.extraArgs in the machine configuration (`talosctl -n NODE edit machineconfig`)"
+    supports_any_etcd_version = False
+    supports_compaction = False
+    settings_location = "cluster.etcd.extraArgs in the machine configuration (`talosctl -n NODE edit machineconfig`)"
     process_and_log = "talosctl -e NODE -n NODE service etcd\ntalosctl -e NODE -n NODE logs etcd --tail 50"
     _COMMANDS: ClassVar[Mapping[tuple[str, ...], str]] = {
         ("defrag",): "defrag",
@@ -416,13 +418,13 @@ class Talos(Platform):
             return f"{talosctl(host, 'etcd', 'snapshot', f'{host}.db')}\netcd-dr snapshot status {host}.db"
         return super().etcdctl(endpoint, *arguments)
 
-    def downgrade(self, words: str) -> str:
-        return f"talosctl -n NODE etcd downgrade {words}"
+    def downgrade(self, arguments: str) -> str:
+        return f"talosctl -n NODE etcd downgrade {arguments}"
 
     def remove_member(self, member_id: str) -> str:
         return f"talosctl -n NODE etcd remove-member {member_id}"
 
-    def run_release(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - etcd is bundled
+    def change_version_hint(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - etcd is bundled
         return hint(
             f"Install a Talos release that includes etcd {release}{self.releases_with(release)} on the node:",
             ShellCommand("talosctl -n NODE upgrade --image INSTALLER"),
@@ -430,7 +432,7 @@ class Talos(Platform):
             ShellCommand("talosctl -n NODE rollback"),
         )
 
-    def renew_raft_snapshots(self) -> str:
+    def force_raft_snapshot_hint(self) -> str:
         return hint(
             'To force a raft snapshot, add snapshot-count: "1" to cluster.etcd.extraArgs and reboot the node. Do '
             "this on one node at a time:",
@@ -439,14 +441,14 @@ class Talos(Platform):
             "After etcd has served requests for two minutes, remove the setting and reboot the node again.",
         )
 
-    def add_member(self) -> str:
+    def add_member_hint(self) -> str:
         return hint(
             "Apply the same machine configuration to another control-plane node. The node then joins etcd "
             "automatically:",
             ShellCommand("talosctl apply-config -n NODE -f FILE"),
         )
 
-    def promote(self, member_id: str) -> str:
+    def promote_hint(self, member_id: str) -> str:
         """Return a hint for rejoining a stuck learner, because the Talos API has no call to promote it."""
         return hint(
             "Talos promotes a new learner automatically, but stops trying after ten minutes. After that timeout, "
@@ -457,7 +459,7 @@ class Talos(Platform):
             ShellCommand("talosctl -n NODE reset --graceful=false --reboot --system-labels-to-wipe=EPHEMERAL"),
         )
 
-    def renew(self, role: CertificateRole) -> str:
+    def renew_certificate_hint(self, role: CertificateRole) -> str:
         if role in ("server", "peer"):
             return hint(
                 "Talos renews this certificate automatically if the node's clock is correct. To check for clock "
@@ -472,95 +474,95 @@ class Talos(Platform):
                 "talosconfig with the os:admin role. Keep a copy outside the cluster, because a copy in a pod is "
                 "unavailable when etcd is down.",
             )
-        return _RENEW[role]
+        return _RENEWAL_HINTS[role]
 
-    def show_file(self, path: str) -> str:
+    def show_certificate_file(self, path: str) -> str:
         """Return a command that shows the client certificate embedded in a talosconfig."""
         return f"talosctl config info --talosconfig {shlex.quote(path)}"
 
 
-class K3s(Platform):
+class K3sPlatform(Platform):
     """etcd is embedded in the k3s server, which determines its version and settings."""
 
     distribution = "k3s"
-    takes_any_etcd = False
-    is_examined = False
+    supports_any_etcd_version = False
+    supports_doctor = False
     start_etcd = "systemctl start --no-block k3s"
     stop_etcd = "systemctl stop k3s"
-    _SERVER: ClassVar[Server] = Server(K3S)
-    settings = "etcd-arg in /etc/rancher/k3s/config.yaml or the flags of the k3s unit (`systemctl cat k3s`)"
+    _SERVER: ClassVar[DistributionServer] = DistributionServer(K3S)
+    settings_location = "etcd-arg in /etc/rancher/k3s/config.yaml or the flags of the k3s unit (`systemctl cat k3s`)"
     process_and_log = "systemctl status k3s\njournalctl -u k3s --since -15min"
 
     def etcdctl(self, endpoint: str, *arguments: str) -> str:
-        return self.on_any_member(shlex.join(arguments)).replace(self._SERVER.endpoint, endpoint)
+        return self.etcdctl_on_any_member(shlex.join(arguments)).replace(self._SERVER.endpoint, endpoint)
 
-    def on_any_member(self, words: str) -> str:
+    def etcdctl_on_any_member(self, arguments: str) -> str:
         """Return an etcdctl command that uses the server's certificates. etcdctl must be installed separately."""
-        return f"etcdctl {self._SERVER.connection_flags()} {words}"
+        return f"etcdctl {self._SERVER.connection_flags()} {arguments}"
 
-    def add_member(self) -> str:
+    def add_member_hint(self) -> str:
         distribution = self._SERVER.distribution
         return (
-            f"In {distribution.settings} on the new server, set "
+            f"In {distribution.config_file} on the new server, set "
             f"`server: https://EXISTING-SERVER:{distribution.join_port}`. Set `token:` to the contents of "
             f"{self._SERVER.token_file} from the existing server. Then start the new server."
         )
 
-    def join_anew(self) -> str:
-        return self._SERVER.join_anew(subject="the affected server")
+    def rejoin_hint(self) -> str:
+        return self._SERVER.rejoin_hint(subject="the affected server")
 
-    def run_release(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - etcd is bundled
+    def change_version_hint(self, release: str, *, program: str = "") -> str:  # noqa: ARG002 - etcd is bundled
         return (
             f"Install a release of {self.distribution} that includes etcd {release}{self.releases_with(release)} on "
             "the server."
         )
 
-    def renew_raft_snapshots(self) -> str:
+    def force_raft_snapshot_hint(self) -> str:
         return (
-            f'To force a raft snapshot, add etcd-arg: ["snapshot-count=1"] to {self._SERVER.distribution.settings} '
+            f'To force a raft snapshot, add etcd-arg: ["snapshot-count=1"] to {self._SERVER.distribution.config_file} '
             "and restart the server. After etcd has served requests for two minutes, remove the setting and restart "
             "the server again. Do this on one server at a time."
         )
 
 
-class Rke2(K3s):
+class Rke2Platform(K3sPlatform):
     """etcd is managed by RKE2. Unlike on k3s, stopping the unit leaves the etcd container running."""
 
     distribution = "RKE2"
-    settings = "etcd-arg in /etc/rancher/rke2/config.yaml"
+    settings_location = "etcd-arg in /etc/rancher/rke2/config.yaml"
     process_and_log = "systemctl status rke2-server\njournalctl -u rke2-server --since -15min"
     start_etcd = "systemctl start --no-block rke2-server"
-    stop_etcd = RKE2.stop
-    _SERVER: ClassVar[Server] = Server(RKE2)
+    stop_etcd = RKE2.stop_command
+    _SERVER: ClassVar[DistributionServer] = DistributionServer(RKE2)
 
 
-class _NotConfigured(Platform):
+class _UnconfiguredPlatform(Platform):
     """The fallback platform for a cluster with no configured nodes."""
 
-    is_examined = False
+    supports_doctor = False
 
 
 _PLATFORMS: Mapping[str, Platform] = {
-    "": _NotConfigured(),
-    "k3s": K3s(),
-    "local": Local(),
-    "pods": Pods(),
-    "rke2": Rke2(),
-    "static-pod": StaticPod(),
-    "systemd": Systemd(),
-    "talos": Talos(),
+    "": _UnconfiguredPlatform(),
+    "k3s": K3sPlatform(),
+    "local": LocalPlatform(),
+    "pods": StatefulSetPlatform(),
+    "rke2": Rke2Platform(),
+    "static-pod": StaticPodPlatform(),
+    "systemd": SystemdPlatform(),
+    "talos": TalosPlatform(),
 }
 
 
-def platform_named(name: str) -> Platform:
+def get_platform(name: str) -> Platform:
     """Return the platform with the given name, or a generic platform if the name is unknown."""
     return _PLATFORMS.get(name) or Platform()
 
 
-def show_certificate(url: str) -> str:
+def show_certificate_command(url: str) -> str:
     """Return a command that shows the validity dates and issuer of the certificate served at a URL."""
     parts = urlsplit(url)
-    address = shlex.quote(host_and_port(parts.hostname or "", parts.port or 443))
+    address = shlex.quote(join_host_port(parts.hostname or "", parts.port or 443))
     return f"openssl s_client -connect {address} </dev/null | openssl x509 -noout -subject -issuer -dates"
 
 
@@ -569,7 +571,7 @@ def talosctl(node: str, *arguments: str) -> str:
     return " ".join(["talosctl", "-e", node, "-n", node, *arguments])
 
 
-def wipe_etcd(node: str, labels: Sequence[str] = ("EPHEMERAL",)) -> str:
+def wipe_etcd_command(node: str, labels: Sequence[str] = ("EPHEMERAL",)) -> str:
     """Return the command that wipes etcd's data on a Talos node.
 
     Without partition labels, `talosctl reset` would wipe the entire disk.

@@ -15,15 +15,15 @@ from dataclasses import dataclass, replace
 
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.nodes.bundled_etcd import K3S_RELEASES, RELEASES_BY_DISTRIBUTION, TALOS_RELEASES
-from etcd_dr.domain.nodes.platforms import Platform, platform_named
+from etcd_dr.domain.nodes.platforms import Platform, get_platform
 from etcd_dr.errors import UsageError
 from etcd_dr.hints import ShellCommand, hint
 
-Minor = tuple[int, int]
+MinorVersion = tuple[int, int]
 
-_BUILT_AGAIN = {(32, 11): "3.5.26", (33, 7): "3.5.26", (33, 13): "3.6.14", (34, 3): "3.6.7", (35, 0): "3.6.7"}
+_REBUILD_VERSIONS = {(32, 11): "3.5.26", (33, 7): "3.5.26", (33, 13): "3.6.14", (34, 3): "3.6.7", (35, 0): "3.6.7"}
 """The etcd versions of the k3s and RKE2 rebuilds (`+k3s2`, `+rke2r2`) that updated etcd, by (minor, patch)."""
-_NAMES = {
+_DISTRIBUTION_NAMES = {
     "kubernetes": "Kubernetes",
     "k8s": "Kubernetes",
     "kubeadm": "Kubernetes",
@@ -31,22 +31,24 @@ _NAMES = {
     "k3s": "k3s",
     "rke2": "RKE2",
 }
-_OF_KUBEADM = frozenset({"experimental-initial-corrupt-check", "experimental-watch-progress-notify-interval"})
+_KUBEADM_MANAGED_SETTINGS = frozenset(
+    {"experimental-initial-corrupt-check", "experimental-watch-progress-notify-interval"}
+)
 """Flags that kubeadm sets itself and renames to match the etcd version (cmd/kubeadm/app/phases/etcd/local.go)."""
-KNOWN_MINORS: Sequence[Minor] = ((3, 4), (3, 5), (3, 6), (3, 7))
-_ASKED = re.compile(
+KNOWN_MINORS: Sequence[MinorVersion] = ((3, 4), (3, 5), (3, 6), (3, 7))
+_TARGET_VERSION = re.compile(
     r"(?:(?P<product>etcd|kubernetes|k8s|kubeadm|talos|k3s|rke2)[\s:=@/-]*)?"
     r"v?(?P<major>\d{1,3})\.(?P<minor>\d{1,3})(?:\.(?P<patch>\d{1,3}))?"
     r"(?P<build>[-+][\w.+-]{0,40})?",
     re.IGNORECASE,
 )
 
-_BUILD = re.compile(r"(?P<product>k3s|rke2)(?:r?(?P<number>\d+))?$|k0s", re.IGNORECASE)
+_BUILD_SUFFIX = re.compile(r"(?P<product>k3s|rke2)(?:r?(?P<number>\d+))?$|k0s", re.IGNORECASE)
 """Matches the build suffix of a distribution that includes its own etcd, as in 1.34.3+rke2r1."""
 
 
 @dataclass(frozen=True, slots=True)
-class ComingEtcd:
+class UpgradeTarget:
     """The etcd version that an upgrade installs.
 
     - `patch` is None for the latest patch release.
@@ -55,19 +57,19 @@ class ComingEtcd:
     - `platform` is set if the distribution determines how the nodes run etcd.
     """
 
-    minor: Minor
+    minor: MinorVersion
     patch: int | None = None
-    brought_by: str = ""
-    renames: frozenset[str] = frozenset()
-    commands: Platform | None = None
+    bundled_with: str = ""
+    managed_settings: frozenset[str] = frozenset()
+    platform: Platform | None = None
 
     def __str__(self) -> str:
-        return minor_text(self.minor) if self.patch is None else f"{minor_text(self.minor)}.{self.patch}"
+        return format_minor(self.minor) if self.patch is None else f"{format_minor(self.minor)}.{self.patch}"
 
     @property
-    def said(self) -> str:
+    def description(self) -> str:
         """The version for display, such as `etcd 3.6.5 (with Kubernetes 1.34)`."""
-        return f"etcd {self} (with {self.brought_by})" if self.brought_by else f"etcd {self}"
+        return f"etcd {self} (with {self.bundled_with})" if self.bundled_with else f"etcd {self}"
 
     @property
     def version(self) -> EtcdVersion | None:
@@ -79,28 +81,28 @@ class ComingEtcd:
         return self.patch is not None and self.patch < patch
 
 
-def minor_text(minor: Minor) -> str:
+def format_minor(minor: MinorVersion) -> str:
     return f"{minor[0]}.{minor[1]}"
 
 
-def following(minor: Minor) -> Minor:
+def next_minor_version(minor: MinorVersion) -> MinorVersion:
     return (minor[0], minor[1] + 1)
 
 
-def minors_between(running: Minor, target: Minor) -> tuple[Minor, ...]:
+def minors_between(running: MinorVersion, target: MinorVersion) -> tuple[MinorVersion, ...]:
     """Return the minor versions after `running`, up to and including `target`."""
     if running[0] != target[0]:
         return ()
     return tuple((running[0], minor) for minor in range(running[1] + 1, target[1] + 1))
 
 
-def minor_of(version: str | None) -> Minor | None:
+def parse_minor(version: str | None) -> MinorVersion | None:
     """Parse a version such as `3.5.0` or `3.5` into (major, minor), or return None if it is invalid."""
     parsed = EtcdVersion.parse(f"{version}.0" if version and version.count(".") == 1 else version or "")
-    return parsed.minor_line if parsed is not None else None
+    return parsed.major_minor if parsed is not None else None
 
 
-def coming_etcd(text: str, *, platform: Platform) -> ComingEtcd:
+def parse_upgrade_target(text: str, *, platform: Platform) -> UpgradeTarget:
     """Resolve a `--to` value, such as `3.6.17`, `1.34` (kubeadm) or `1.12` (Talos), to an etcd version.
 
     Raises UsageError if the version is invalid or unknown.
@@ -109,7 +111,7 @@ def coming_etcd(text: str, *, platform: Platform) -> ComingEtcd:
     def usage_error(message: str, next_step: str) -> UsageError:
         return UsageError(message, subject=f"--to {text[:60]}", next_step=next_step)
 
-    match = _ASKED.fullmatch(text.strip())
+    match = _TARGET_VERSION.fullmatch(text.strip())
     if match is None:
         raise usage_error(
             "invalid version; expected a version such as 3.6, 3.6.17 or 1.34",
@@ -123,19 +125,19 @@ def coming_etcd(text: str, *, platform: Platform) -> ComingEtcd:
     if major == 3 and product in ("", "etcd"):
         if (major, minor) not in KNOWN_MINORS:
             raise usage_error(
-                f"unsupported etcd version (supported: {minor_text(KNOWN_MINORS[0])} to "
-                f"{minor_text(KNOWN_MINORS[-1])})",
+                f"unsupported etcd version (supported: {format_minor(KNOWN_MINORS[0])} to "
+                f"{format_minor(KNOWN_MINORS[-1])})",
                 "If your etcd version is newer, check for an etcd-dr update that supports it.",
             )
-        return ComingEtcd((major, minor), patch)
-    build = _BUILD.search(match["build"] or "")
+        return UpgradeTarget((major, minor), patch)
+    build = _BUILD_SUFFIX.search(match["build"] or "")
     if build is not None and build["product"] is None:
         raise usage_error(
             "cannot determine which etcd version this distribution includes",
             "Look up the etcd version in the distribution's release notes and specify it, such as --to 3.6.",
         )
     product = build["product"].lower() if build is not None else product
-    name = _NAMES.get(product, "") if product else platform.distribution
+    name = _DISTRIBUTION_NAMES.get(product, "") if product else platform.distribution
     if major != 1 or not name:
         raise usage_error(
             "not a valid etcd 3.x version",
@@ -149,13 +151,15 @@ def coming_etcd(text: str, *, platform: Platform) -> ComingEtcd:
             "version)",
             "Specify a Talos version, such as --to 1.12, or an etcd version, such as --to 3.6.",
         )
-    target = _brought(name, minor, patch, usage_error)
+    target = _bundled_target(name, minor, patch, usage_error)
     is_first_build = build is None or int(build["number"] or 1) == 1
-    rebuild_version = None if is_first_build else EtcdVersion.parse(_BUILT_AGAIN.get((minor, patch or 0), ""))
+    rebuild_version = None if is_first_build else EtcdVersion.parse(_REBUILD_VERSIONS.get((minor, patch or 0), ""))
     return target if rebuild_version is None else replace(target, patch=rebuild_version.patch)
 
 
-def _brought(name: str, minor: int, patch: int | None, usage_error: Callable[[str, str], UsageError]) -> ComingEtcd:
+def _bundled_target(
+    name: str, minor: int, patch: int | None, usage_error: Callable[[str, str], UsageError]
+) -> UpgradeTarget:
     """Return the etcd version included in a distribution release. If `patch` is None, use the latest patch."""
     table = RELEASES_BY_DISTRIBUTION[name]
     if minor not in table:
@@ -176,10 +180,10 @@ def _brought(name: str, minor: int, patch: int | None, usage_error: Callable[[st
     version = EtcdVersion.parse(versions[-1] if versions else entries[0][1])
     assert version is not None  # noqa: S101 - the release tables contain only valid versions
     release = f"{name} 1.{minor}{'' if patch is None else f'.{patch}'}"
-    return ComingEtcd(
-        version.minor_line,
+    return UpgradeTarget(
+        version.major_minor,
         version.patch,
         release,
-        renames=_OF_KUBEADM if name == "Kubernetes" else frozenset(),
-        commands=platform_named(name.lower()) if table is K3S_RELEASES else None,
+        managed_settings=_KUBEADM_MANAGED_SETTINGS if name == "Kubernetes" else frozenset(),
+        platform=get_platform(name.lower()) if table is K3S_RELEASES else None,
     )

@@ -16,16 +16,16 @@ from dataclasses import dataclass, field
 from datetime import datetime
 
 from etcd_dr.domain.members.member_records import MemberRecords
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer, ClockReading
-from etcd_dr.domain.nodes.etcd import ConfigFault, DataState, Launch, MissingDisk
-from etcd_dr.domain.nodes.owners import Owner
+from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeResult
+from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState, LaunchConfig, MissingDisk
+from etcd_dr.domain.nodes.owners import OwningController
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
-from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport, mapping
+from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport, mapping_or_empty
 from etcd_dr.domain.stored_membership import StoredMembers, raft_members_in_log
 from etcd_dr.errors import Failure
 
 _IMAGE_TAG = re.compile(r":v?(\d+\.\d+\.\d+[^@]*)")
-_SHELL_WORDS = frozenset(";|&<>$*^")
+_SHELL_METACHARACTERS = frozenset(";|&<>$*^")
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ class PathStatus:
 
 
 @dataclass(frozen=True, slots=True)
-class DiskRoom:
+class DiskSpace:
     """The capacity and free space of the file system that contains the data directory.
 
     The inode counts are None if the file system allocates inodes dynamically, as btrfs does.
@@ -125,13 +125,13 @@ class NodeReport:
 
     # Connection
     name: str
-    place: str = ""
+    location: str = ""
     login: str = ""
     """The command prefix for running a command on the node."""
     needs_sudo: bool = False
     failure: Failure | None = None
     """The error that prevented or interrupted the inspection."""
-    silent_at: str = ""
+    failed_section: str = ""
     """The part of the inspection during which the node stopped responding."""
 
     # Host
@@ -141,17 +141,17 @@ class NodeReport:
     addresses: frozenset[str] = frozenset()
     has_swap: bool = False
     listening: frozenset[int] | None = None
-    holders: Mapping[int, str] = field(default_factory=dict)
+    programs_by_port: Mapping[int, str] = field(default_factory=dict)
     """The program that listens on each port, if known."""
 
     # etcd configuration
-    etcd: Launch | None = None
+    etcd: LaunchConfig | None = None
     """The startup configuration, or None if unknown. In that case, do not assume etcd's defaults."""
     etcd_version: str | None = None
     """The version of the etcd binary or image."""
-    why_unknown: str = ""
+    unknown_reason: str = ""
     """The reason why the startup configuration could not be determined."""
-    config_fault: ConfigFault | None = None
+    config_fault: ConfigFileFault | None = None
     settings_file: str = ""
     """The file that contains etcd's settings, if they are not in a manifest or systemd unit."""
     log_file: str = ""
@@ -175,38 +175,38 @@ class NodeReport:
     data: DataState | None = None
     """The state of the data directory, or None if it could not be inspected or its disk is not mounted."""
     missing_disk: MissingDisk | None = None
-    disk: DiskRoom | None = None
+    disk: DiskSpace | None = None
     data_paths: tuple[PathStatus, ...] = ()
     """The status of the data directory and its contents."""
-    fixed: str = ""
+    blocking_mount_point: str = ""
     """A directory that a recovery needs to rename but cannot, because it is a mount point."""
     records: MemberRecords | None = None
 
     # Kubelet and static pods
-    manifests: Answer[tuple[PodManifest, ...]] = NOT_ASKED
+    manifests: ProbeResult[tuple[PodManifest, ...]] = NOT_PROBED
     manifests_dir: str = ""
     static_pod_path: str = ""
-    elsewhere: tuple[str, ...] = ()
+    misplaced_manifests: tuple[str, ...] = ()
     """The paths of etcd manifests outside the kubelet's static pod directory."""
     kubelet: UnitState | None = None
     kubelet_log: tuple[str, ...] = ()
     runtime_units: tuple[UnitState, ...] = ()
-    containers: Answer[tuple[ContainerStatus, ...]] = NOT_ASKED
-    apiserver_runs: bool | None = None
+    containers: ProbeResult[tuple[ContainerStatus, ...]] = NOT_PROBED
+    is_apiserver_running: bool | None = None
 
     # Platform-specific details
     talos: TalosReport | None = None
     pods: StatefulSetReport | None = None
     """The StatefulSet that this node belongs to, if the node is a pod."""
-    owners: tuple[Owner, ...] = ()
+    owners: tuple[OwningController, ...] = ()
 
     @property
-    def answers(self) -> bool:
+    def is_reachable(self) -> bool:
         """Whether the node responded to at least part of the inspection."""
         return self.failure is None or bool(self.hostname)
 
     @classmethod
-    def of_talos(cls, talos: TalosReport) -> NodeReport:
+    def from_talos(cls, talos: TalosReport) -> NodeReport:
         """Convert Talos API results to a platform-independent report.
 
         Fields whose queries failed stay unset, and `unknown_reason` lists the errors. The etcd cluster ID is not
@@ -215,16 +215,16 @@ class NodeReport:
         """
         launch = talos.launch
         mount = talos.mount(DATA_DIRECTORY if talos.has_etcd_volume else "/var")
-        image = _IMAGE_TAG.search(str(mapping(talos.etcd_spec.value).get("image") or ""))
+        image = _IMAGE_TAG.search(str(mapping_or_empty(talos.etcd_spec.value).get("image") or ""))
         return cls(
             talos.address,
             is_running=talos.etcd.state in ("Running", "Stopping") if talos.etcd.state else None,
             etcd=launch,
             etcd_version=image[1] if image and launch is not None else None,
             data=talos.data_directory.value,
-            disk=DiskRoom(mount.available_bytes, mount.size_bytes) if mount is not None else None,
+            disk=DiskSpace(mount.available_bytes, mount.size_bytes) if mount is not None else None,
             log_tail=tuple((talos.etcd_log.value or "").splitlines()),
-            why_unknown="; ".join(talos.problems),
+            unknown_reason="; ".join(talos.problems),
             clock=talos.clock.value,
             talos=talos,
         )
@@ -232,10 +232,10 @@ class NodeReport:
     @property
     def problem(self) -> str:
         """The reason why the startup configuration or data state is unknown, or an empty string if both are known."""
-        return str(self.missing_disk or self.why_unknown)
+        return str(self.missing_disk or self.unknown_reason)
 
     @property
-    def why_no_launch(self) -> str:
+    def unknown_launch_message(self) -> str:
         """A message that explains why the startup configuration is unknown. Use it only if `etcd` is None."""
         if self.problem:
             return f"cannot determine how {self.name} starts etcd: {self.problem}"
@@ -266,7 +266,7 @@ class NodeReport:
         return max(matches, key=lambda container: (container.attempt, container.is_running), default=None)
 
     @property
-    def attempts(self) -> int:
+    def restart_count(self) -> int:
         """The number of times that the kubelet or systemd restarted etcd, or 0 if unknown."""
         container = self.container("etcd")
         if container is not None:
@@ -275,11 +275,13 @@ class NodeReport:
             return int(self.pods.status(self.name).get("restartCount", 0))
         return self.unit.restarts if self.unit is not None else 0
 
-    def command(self, words: str) -> str:
+    def command(self, command: str) -> str:
         """Wrap a shell command so that it runs as root on this node."""
         if self.needs_sudo:
-            words = f"sudo sh -c {shlex.quote(words)}" if _SHELL_WORDS & set(words) else f"sudo {words}"
-        return f"{self.login} {shlex.quote(words)}" if self.login else words
+            command = (
+                f"sudo sh -c {shlex.quote(command)}" if _SHELL_METACHARACTERS & set(command) else f"sudo {command}"
+            )
+        return f"{self.login} {shlex.quote(command)}" if self.login else command
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,5 +289,5 @@ class NodeAccess:
     """The result of logging in to one node. `location` describes the connection, such as `ssh admin@10.0.0.1`."""
 
     name: str
-    place: str
+    location: str
     failure: Failure | None = None

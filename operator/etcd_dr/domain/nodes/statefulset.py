@@ -16,13 +16,13 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any
 
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer
+from etcd_dr.domain.members.observation import NOT_PROBED, ProbeResult
 
 Document = Mapping[str, Any]
-Values = Mapping[tuple[str, str], Mapping[str, str]]
+ReferencedData = Mapping[tuple[str, str], Mapping[str, str]]
 """ConfigMap and Secret data, keyed by kind (`configMap` or `secret`) and name. Unread objects are omitted."""
 
-GATE = "etcd-dr.io/recovery"
+RECOVERY_GATE = "etcd-dr.io/recovery"
 """The name of the recovery's scheduling gate, and of the annotation that stores the original settings."""
 BITNAMI_CONFIG_FILE = "/opt/bitnami/etcd/conf/etcd.yaml"
 """The file that Bitnami's start script passes as --config-file if it exists.
@@ -34,11 +34,11 @@ _REFERENCE = re.compile(r"\$\$|\$\((\w+)\)")
 _VARIABLE = re.compile(r"\$(?:\{(\w+)\}|(\w+))")
 _VERSION = re.compile(r":v?(\d+\.\d+\.\d+)[^/]*$")
 _SHELLS = ("sh", "bash", "ash", "dash")
-_OF_METADATA = re.compile(r"metadata\.(labels|annotations)\['(.+)'\]")
+_METADATA_FIELD = re.compile(r"metadata\.(labels|annotations)\['(.+)'\]")
 
 
 @dataclass(frozen=True, slots=True)
-class Command:
+class EtcdCommand:
     """The arguments and environment of etcd in one pod.
 
     `arguments` excludes the program name. `script` is the wrapper that starts etcd, if any. If etcd's actual flags may
@@ -48,7 +48,7 @@ class Command:
     arguments: tuple[str, ...]
     environment: Mapping[str, str]
     script: str = ""
-    hidden: str = ""
+    uncertainty: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -81,16 +81,16 @@ class StatefulSet:
         return bool(self.spec.get("podManagementPolicy") != "Parallel")
 
     @property
-    def is_held(self) -> bool:
+    def is_scheduling_blocked(self) -> bool:
         return is_gated(self.spec["template"])
 
     @property
-    def notes(self) -> dict[str, Any]:
+    def saved_state(self) -> dict[str, Any]:
         """The state saved in the recovery annotation.
 
         `updateStrategy` is the original update strategy. `ran` records which pods were running, for each recovery.
         """
-        return annotation(self.document)
+        return recovery_annotation(self.document)
 
     @property
     def template(self) -> dict[str, Any]:
@@ -98,9 +98,11 @@ class StatefulSet:
         template: dict[str, Any] = copy.deepcopy(self.spec["template"])
         spec = template["spec"]
         metadata = template["metadata"]
-        original_fields = annotation(template).get("container", {})
-        metadata["annotations"] = {name: text for name, text in metadata.get("annotations", {}).items() if name != GATE}
-        spec["schedulingGates"] = [gate for gate in spec.get("schedulingGates", ()) if gate["name"] != GATE]
+        original_fields = recovery_annotation(template).get("container", {})
+        metadata["annotations"] = {
+            name: text for name, text in metadata.get("annotations", {}).items() if name != RECOVERY_GATE
+        }
+        spec["schedulingGates"] = [gate for gate in spec.get("schedulingGates", ()) if gate["name"] != RECOVERY_GATE]
         etcd = self.container_in(template)
         etcd |= original_fields
         for name, value in original_fields.items():
@@ -128,7 +130,7 @@ class StatefulSet:
         return match[1] if match else None
 
     @property
-    def as_owner(self) -> Document:
+    def owner_reference(self) -> Document:
         """An `ownerReferences` entry that makes Kubernetes delete an object together with this StatefulSet."""
         uid = self.document["metadata"]["uid"]
         return {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": self.name, "uid": uid}
@@ -145,32 +147,32 @@ class StatefulSet:
         best_match: dict[str, Any] = max(pod["spec"]["containers"], key=score)
         return best_match
 
-    def pod_name(self, number: int) -> str:
+    def pod_name(self, index: int) -> str:
         """Return the name of the pod at a zero-based index, taking `ordinals.start` into account."""
-        return f"{self.name}-{self.spec.get('ordinals', {}).get('start', 0) + number}"
+        return f"{self.name}-{self.spec.get('ordinals', {}).get('start', 0) + index}"
 
-    def claims_of(self, pod: str) -> dict[str, str]:
+    def pvc_names(self, pod: str) -> dict[str, str]:
         """Return the names of a pod's PVCs, keyed by volume name."""
         names = (claim["metadata"]["name"] for claim in self.spec.get("volumeClaimTemplates") or ())
         return {name: f"{name}-{pod}" for name in names}
 
-    def mount_of(self, path: str) -> Document | None:
+    def mount_for_path(self, path: str) -> Document | None:
         """Return the etcd container's innermost volume mount that contains `path`, or None."""
         mounts = self.container.get("volumeMounts") or ()
         enclosing = [mount for mount in mounts if f"{path}/".startswith(f"{mount['mountPath'].rstrip('/')}/")]
         return max(enclosing, key=lambda mount: len(mount["mountPath"]), default=None)
 
-    def claim_of(self, path: str, pod: str) -> str | None:
+    def pvc_for_path(self, path: str, pod: str) -> str | None:
         """Return the name of the pod's PVC that contains `path`, or None if the path is not on a PVC."""
-        mount = self.mount_of(path)
-        return self.claims_of(pod).get(mount["name"]) if mount is not None else None
+        mount = self.mount_for_path(path)
+        return self.pvc_names(pod).get(mount["name"]) if mount is not None else None
 
     def is_mounted_from_api(self, path: str) -> bool:
         """Return whether `path` is on a PVC, Secret or ConfigMap volume, which another pod can also mount."""
-        volume_name = (self.mount_of(path) or {}).get("name")
+        volume_name = (self.mount_for_path(path) or {}).get("name")
         volumes = self.template["spec"].get("volumes") or ()
         volume: Document = next((candidate for candidate in volumes if candidate["name"] == volume_name), {})
-        return volume_name in self.claims_of("") or any(kind in volume for kind in ("secret", "configMap", "projected"))
+        return volume_name in self.pvc_names("") or any(kind in volume for kind in ("secret", "configMap", "projected"))
 
     def keys_at(self, path: str, environment: Mapping[str, str]) -> list[tuple[str, str, str]]:
         """Return the kind, name and key of each Secret or ConfigMap entry that may provide a file in etcd's container.
@@ -178,10 +180,10 @@ class StatefulSet:
         There can be several candidates, because a projected volume does not specify which source has which key.
         """
         path = posixpath.normpath(path)
-        mount = self.mount_of(path) if path.startswith("/") else None
+        mount = self.mount_for_path(path) if path.startswith("/") else None
         if mount is None:
             return []
-        sub_path = mount.get("subPath") or expanded(mount.get("subPathExpr", ""), environment)
+        sub_path = mount.get("subPath") or expand_references(mount.get("subPathExpr", ""), environment)
         path_in_volume = posixpath.normpath(posixpath.join(sub_path, posixpath.relpath(path, mount["mountPath"])))
         candidates = []
         for volume in self.template["spec"].get("volumes") or ():
@@ -194,7 +196,7 @@ class StatefulSet:
                     candidates.append((kind, name, key))
         return candidates
 
-    def _has_bitnami_config_file(self, values: Values, environment: Mapping[str, str]) -> bool:
+    def _has_bitnami_config_file(self, values: ReferencedData, environment: Mapping[str, str]) -> bool:
         """Return whether Bitnami's configuration file is mounted. An unreadable ConfigMap is assumed to contain it."""
         if not self.has_bitnami_script:
             return False
@@ -214,7 +216,7 @@ class StatefulSet:
             references |= {(kind, name) for kind, name, _ in self.keys_at(BITNAMI_CONFIG_FILE, {})}
         return frozenset(references)
 
-    def command(self, pod: str, values: Values, *, running: Document | None = None) -> Command:
+    def command(self, pod: str, values: ReferencedData, *, running: Document | None = None) -> EtcdCommand:
         """Resolve etcd's arguments and environment for a pod.
 
         `running` is the live pod object, which provides fields such as the pod's IP address.
@@ -222,29 +224,31 @@ class StatefulSet:
         container = self.container
         environment = {"HOSTNAME": pod}
         for name, value in self._variables(container, pod, values, running or {}):
-            environment[name] = expanded(value, environment) if isinstance(value, _Written) else value
+            environment[name] = expand_references(value, environment) if isinstance(value, _InlineValue) else value
         if self._has_bitnami_config_file(values, environment):
-            return Command((f"--config-file={BITNAMI_CONFIG_FILE}",), environment)
-        program = [expanded(word, environment) for word in container.get("command") or ()]
-        arguments = [expanded(word, environment) for word in container.get("args") or ()]
+            return EtcdCommand((f"--config-file={BITNAMI_CONFIG_FILE}",), environment)
+        program = [expand_references(word, environment) for word in container.get("command") or ()]
+        arguments = [expand_references(word, environment) for word in container.get("args") or ()]
         words = [*program, *arguments]
         # Without a command, the image's entrypoint runs. The official etcd image has no entrypoint, so the first
         # argument can be the etcd binary.
         if not words or words[0].startswith("-"):
-            return Command(tuple(words), environment)
+            return EtcdCommand(tuple(words), environment)
         if posixpath.basename(words[0]) == "etcd":
-            return Command(tuple(words[1:]), environment)
+            return EtcdCommand(tuple(words[1:]), environment)
         is_inline = posixpath.basename(words[0]) in _SHELLS and len(words) > 2 and words[1].endswith("c")
         flags = _flags_in_script(words[2], environment) if is_inline else None
         if flags is not None:
-            return Command(flags, environment, script=words[0])
+            return EtcdCommand(flags, environment, script=words[0])
         uncertainty = (
             f"etcd is started through {words[0]}, so it may not receive the flags and environment variables in the "
             "pod template"
         )
-        return Command((), environment, script=words[0], hidden=uncertainty)
+        return EtcdCommand((), environment, script=words[0], uncertainty=uncertainty)
 
-    def _variables(self, container: Document, pod: str, values: Values, running: Document) -> Iterator[tuple[str, str]]:
+    def _variables(
+        self, container: Document, pod: str, values: ReferencedData, running: Document
+    ) -> Iterator[tuple[str, str]]:
         """Yield the container's environment variables in the kubelet's order, skipping unresolvable variables."""
         for source in container.get("envFrom") or ():
             for kind in ("configMap", "secret"):
@@ -253,16 +257,18 @@ class StatefulSet:
         for entry in container.get("env") or ():
             source = entry.get("valueFrom") or {}
             if not source:
-                yield entry["name"], _Written(entry.get("value", ""))
-            elif "fieldRef" in source and (value := self._field(source["fieldRef"]["fieldPath"], pod, running)):
+                yield entry["name"], _InlineValue(entry.get("value", ""))
+            elif "fieldRef" in source and (
+                value := self._resolve_field_ref(source["fieldRef"]["fieldPath"], pod, running)
+            ):
                 yield entry["name"], value
             for kind in ("configMap", "secret"):
                 key_ref = source.get(f"{kind}KeyRef") or {}
                 if key_ref.get("key") in (data := values.get((kind, key_ref.get("name", "")), {})):
                     yield entry["name"], data[key_ref["key"]]
 
-    def _field(self, path: str, pod: str, running: Document) -> str:
-        if match := _OF_METADATA.fullmatch(path):
+    def _resolve_field_ref(self, path: str, pod: str, running: Document) -> str:
+        if match := _METADATA_FIELD.fullmatch(path):
             pod_labels = {
                 "statefulset.kubernetes.io/pod-name": pod,
                 "apps.kubernetes.io/pod-index": pod.rpartition("-")[2],
@@ -273,13 +279,13 @@ class StatefulSet:
         return static_fields.get(path) or str(running.get(part, {}).get(name, ""))
 
 
-class _Written(str):
+class _InlineValue(str):
     """An environment value defined directly in the template. Only these values can contain `$(NAME)` references."""
 
     __slots__ = ()
 
 
-def expanded(text: str, environment: Mapping[str, str]) -> str:
+def expand_references(text: str, environment: Mapping[str, str]) -> str:
     """Expand `$(NAME)` references as the kubelet does. Unknown references are kept, and `$$` becomes `$`."""
     return _REFERENCE.sub(lambda match: environment.get(match[1], match[0]) if match[1] else "$", text)
 
@@ -309,10 +315,10 @@ def _flags_in_script(script: str, environment: Mapping[str, str]) -> tuple[str, 
     return None if any(character in flag for flag in flags for character in "$`") else flags
 
 
-def annotation(document: Document) -> dict[str, Any]:
+def recovery_annotation(document: Document) -> dict[str, Any]:
     """Return an object's parsed recovery annotation, or an empty dictionary if it is missing or invalid."""
     try:
-        parsed = json.loads(document["metadata"].get("annotations", {}).get(GATE) or "{}")
+        parsed = json.loads(document["metadata"].get("annotations", {}).get(RECOVERY_GATE) or "{}")
     except ValueError:
         return {}
     return parsed if isinstance(parsed, dict) else {}
@@ -320,7 +326,7 @@ def annotation(document: Document) -> dict[str, Any]:
 
 def is_gated(pod: Document) -> bool:
     """Return whether a pod or pod template has the recovery's scheduling gate."""
-    return any(gate["name"] == GATE for gate in pod["spec"].get("schedulingGates") or ())
+    return any(gate["name"] == RECOVERY_GATE for gate in pod["spec"].get("schedulingGates") or ())
 
 
 def container_status(pod: Document, name: str) -> Document:
@@ -340,10 +346,10 @@ class StatefulSetReport:
     namespace: str
     name: str
     statefulset: StatefulSet | None = None
-    values: Values = field(default_factory=dict, repr=False)
+    values: ReferencedData = field(default_factory=dict, repr=False)
     pods: Mapping[str, Document] = field(default_factory=dict)
     claims: Mapping[str, Document] = field(default_factory=dict)
-    volumes: Answer[tuple[Document, ...]] = NOT_ASKED
+    volumes: ProbeResult[tuple[Document, ...]] = NOT_PROBED
 
     def __str__(self) -> str:
         return f"{self.namespace}/{self.name}"
@@ -359,7 +365,7 @@ class StatefulSetReport:
         claims = [*self.claims, *(volume["spec"]["claimRef"]["name"] for volume in self.volumes.value or ())]
         return tuple(f"{self.name}-{number}" for number in sorted({int(name.rpartition("-")[2]) for name in claims}))
 
-    def command(self, pod: str) -> Command | None:
+    def command(self, pod: str) -> EtcdCommand | None:
         """Return etcd's arguments and environment in a pod, or None if the StatefulSet does not exist."""
         return self.statefulset.command(pod, self.values, running=self.pods.get(pod)) if self.statefulset else None
 
@@ -372,7 +378,7 @@ class StatefulSetReport:
         """Return a shell-quoted kubectl command for the StatefulSet's namespace."""
         return shlex.join(["kubectl", "-n", self.namespace, *arguments])
 
-    def named_in(self, advice: str, *, pod: str, serving: str) -> str:
+    def fill_placeholders(self, advice: str, *, pod: str, serving: str) -> str:
         """Fill in the NAMESPACE and POD placeholders in a hint.
 
         `kubectl exec` commands use the pod `serving`, and all other commands use `pod`.
@@ -381,5 +387,5 @@ class StatefulSetReport:
         return re.sub(r"\bPOD\b", pod, advice.replace("-n NAMESPACE", f"-n {self.namespace}"))
 
 
-KEEPER_OF = "etcd-dr.io/keeper-of"
+STATEFULSET_LABEL = "etcd-dr.io/keeper-of"
 """The label that identifies a utility pod's StatefulSet."""

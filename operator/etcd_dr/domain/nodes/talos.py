@@ -17,9 +17,9 @@ from enum import StrEnum
 from typing import Any
 
 from etcd_dr.domain.cluster import DEFAULT_QUOTA_BYTES, Alarm, Member, MemberStatus
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer, ClockReading
-from etcd_dr.domain.nodes.etcd import DataState, Launch
-from etcd_dr.domain.text import host_and_port
+from etcd_dr.domain.members.observation import NOT_PROBED, ClockReading, ProbeResult
+from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
+from etcd_dr.domain.text import join_host_port
 
 DATA_DIRECTORY = "/var/lib/etcd"
 DATABASE_FILE = "/var/lib/etcd/member/snap/db"
@@ -34,7 +34,7 @@ They mean, in order, that etcd has not started, found no cluster within 30 minut
 internal/app/machined, etcd service).
 """
 SETTLED_STAGES = ("booting", "running")
-_SETTLED_AFTER = timedelta(minutes=10)
+_STABLE_AFTER = timedelta(minutes=10)
 _TAG = re.compile(r"v?(\d{1,4})\.(\d{1,4})(?:\.(\d{1,4}))?", re.ASCII)
 
 
@@ -50,7 +50,7 @@ class TalosRole(StrEnum):
 _ADMIN = (TalosRole.ADMIN,)
 _OPERATOR = (TalosRole.OPERATOR, TalosRole.ADMIN)
 _READER = (TalosRole.READER, *_OPERATOR)
-ROLES_FOR: dict[str, tuple[TalosRole, ...]] = {
+ROLES_BY_CALL: dict[str, tuple[TalosRole, ...]] = {
     "EtcdSnapshot": (TalosRole.ETCD_BACKUP, *_OPERATOR),
     # Up to 1.9.5 and in 1.10.0, os:etcd:backup is denied these three calls (siderolabs/talos#10821).
     "EtcdStatus": (TalosRole.ETCD_BACKUP, *_READER),
@@ -81,7 +81,7 @@ def missing_role(call: str, granted_roles: Sequence[str], *, is_sensitive: bool 
     Roles that the client already has are skipped, because older Talos releases require higher roles. Set `is_sensitive`
     for resources that only administrators can read.
     """
-    roles = _ADMIN if is_sensitive else ROLES_FOR.get(call, _READER)
+    roles = _ADMIN if is_sensitive else ROLES_BY_CALL.get(call, _READER)
     return next((role for role in roles if role not in granted_roles), TalosRole.ADMIN)
 
 
@@ -104,7 +104,7 @@ class TalosVersion:
         return self.mode == "container"
 
     @property
-    def restores_with_many_addresses(self) -> bool:
+    def can_restore_with_multiple_addresses(self) -> bool:
         """Whether this release can restore a member that advertises several addresses.
 
         Releases up to 1.9.6 and 1.10.4 cannot (siderolabs/talos#11257).
@@ -136,13 +136,13 @@ class ServiceReport:
     events: tuple[ServiceEvent, ...] = ()
 
     @property
-    def newest(self) -> ServiceEvent | None:
+    def latest_event(self) -> ServiceEvent | None:
         return self.events[-1] if self.events else None
 
     @property
-    def text(self) -> str:
+    def latest_event_message(self) -> str:
         """The message of the latest event, or an empty string if there are no events."""
-        return self.newest.message if self.newest is not None else ""
+        return self.latest_event.message if self.latest_event is not None else ""
 
     @property
     def crashes(self) -> tuple[str, ...]:
@@ -154,7 +154,7 @@ class ServiceReport:
         next_event_at: datetime | None = None
         for event in reversed(self.events):
             duration = next_event_at - event.at if next_event_at is not None and event.at is not None else timedelta()
-            if event.message.startswith("Health check successful") and duration > _SETTLED_AFTER:
+            if event.message.startswith("Health check successful") and duration > _STABLE_AFTER:
                 break
             if "going to restart" in event.message:
                 messages.append(event.message)
@@ -173,7 +173,7 @@ class FileEntry:
 
 
 @dataclass(frozen=True, slots=True)
-class MountUse:
+class MountUsage:
     """The total and available space of a mounted file system."""
 
     mounted_on: str
@@ -229,31 +229,31 @@ class TalosReport:
     """
 
     address: str
-    version: Answer[TalosVersion] = NOT_ASKED
-    machine_type: Answer[str] = NOT_ASKED
-    services: Answer[tuple[ServiceReport, ...]] = NOT_ASKED
-    machine_status: Answer[Mapping[str, Any]] = NOT_ASKED
-    time_status: Answer[Mapping[str, Any]] = NOT_ASKED
-    clock: Answer[ClockReading] = NOT_ASKED
-    etcd_spec: Answer[Mapping[str, Any]] = NOT_ASKED
-    data_directory: Answer[DataState] = NOT_ASKED
-    mounts: Answer[tuple[MountUse, ...]] = NOT_ASKED
-    cluster_members: Answer[tuple[TalosResource, ...]] = NOT_ASKED
-    etcd_volume: Answer[Mapping[str, Any]] = NOT_ASKED
-    static_pods: Answer[tuple[TalosResource, ...]] = NOT_ASKED
-    pod_statuses: Answer[tuple[TalosResource, ...]] = NOT_ASKED
-    node_statuses: Answer[tuple[TalosResource, ...]] = NOT_ASKED
-    manifests: Answer[tuple[TalosResource, ...]] = NOT_ASKED
-    status: Answer[MemberStatus] = NOT_ASKED
-    members: Answer[tuple[Member, ...]] = NOT_ASKED
-    quorum_read: Answer[int] = NOT_ASKED
-    alarms: Answer[tuple[Alarm, ...]] = NOT_ASKED
-    etcd_log: Answer[str] = NOT_ASKED
-    kubelet_log: Answer[str] = NOT_ASKED
-    machined_log: Answer[str] = NOT_ASKED
-    controllers_log: Answer[str] = NOT_ASKED
-    kubernetes_authority: Answer[str] = NOT_ASKED
-    trustd: Answer[bool] = NOT_ASKED
+    version: ProbeResult[TalosVersion] = NOT_PROBED
+    machine_type: ProbeResult[str] = NOT_PROBED
+    services: ProbeResult[tuple[ServiceReport, ...]] = NOT_PROBED
+    machine_status: ProbeResult[Mapping[str, Any]] = NOT_PROBED
+    time_status: ProbeResult[Mapping[str, Any]] = NOT_PROBED
+    clock: ProbeResult[ClockReading] = NOT_PROBED
+    etcd_spec: ProbeResult[Mapping[str, Any]] = NOT_PROBED
+    data_directory: ProbeResult[DataState] = NOT_PROBED
+    mounts: ProbeResult[tuple[MountUsage, ...]] = NOT_PROBED
+    cluster_members: ProbeResult[tuple[TalosResource, ...]] = NOT_PROBED
+    etcd_volume: ProbeResult[Mapping[str, Any]] = NOT_PROBED
+    static_pods: ProbeResult[tuple[TalosResource, ...]] = NOT_PROBED
+    pod_statuses: ProbeResult[tuple[TalosResource, ...]] = NOT_PROBED
+    node_statuses: ProbeResult[tuple[TalosResource, ...]] = NOT_PROBED
+    manifests: ProbeResult[tuple[TalosResource, ...]] = NOT_PROBED
+    status: ProbeResult[MemberStatus] = NOT_PROBED
+    members: ProbeResult[tuple[Member, ...]] = NOT_PROBED
+    quorum_read: ProbeResult[int] = NOT_PROBED
+    alarms: ProbeResult[tuple[Alarm, ...]] = NOT_PROBED
+    etcd_log: ProbeResult[str] = NOT_PROBED
+    kubelet_log: ProbeResult[str] = NOT_PROBED
+    machined_log: ProbeResult[str] = NOT_PROBED
+    controllers_log: ProbeResult[str] = NOT_PROBED
+    kubernetes_authority: ProbeResult[str] = NOT_PROBED
+    trustd: ProbeResult[bool] = NOT_PROBED
 
     @property
     def host(self) -> str:
@@ -261,7 +261,7 @@ class TalosReport:
         return self.address.rpartition(":")[0].strip("[]") if self.address.count(":") else self.address
 
     @property
-    def answers(self) -> bool:
+    def is_reachable(self) -> bool:
         """Whether the node responded to any query, even if it denied access."""
         results = (self.version, self.status, self.services)
         return any(result.is_known or result.failure_code in ("etcd.denied", "etcd") for result in results)
@@ -281,7 +281,7 @@ class TalosReport:
 
         Since Talos 1.14, etcd can have a dedicated partition in addition to EPHEMERAL.
         """
-        is_dedicated = mapping(self.etcd_volume.value).get("type") == "partition"
+        is_dedicated = mapping_or_empty(self.etcd_volume.value).get("type") == "partition"
         return (EPHEMERAL, ETCD_VOLUME) if is_dedicated else (EPHEMERAL,)
 
     @property
@@ -289,9 +289,9 @@ class TalosReport:
         """Whether /var/lib/etcd is a dedicated partition."""
         return ETCD_VOLUME in self.wipe_labels
 
-    def mount(self, place: str) -> MountUse | None:
+    def mount(self, mount_point: str) -> MountUsage | None:
         """Return the usage of the file system at a mount point, or None if unknown."""
-        return next((mount for mount in self.mounts.value or () if mount.mounted_on == place), None)
+        return next((mount for mount in self.mounts.value or () if mount.mounted_on == mount_point), None)
 
     @property
     def release(self) -> TalosVersion:
@@ -301,7 +301,7 @@ class TalosReport:
     @property
     def stage(self) -> str:
         """The machine stage, such as `booting`, `running` or `upgrading`. Empty if unknown."""
-        return str(mapping(self.machine_status.value).get("stage") or "")
+        return str(mapping_or_empty(self.machine_status.value).get("stage") or "")
 
     @property
     def etcd(self) -> ServiceReport:
@@ -314,17 +314,17 @@ class TalosReport:
         return tuple(sorted(member.id for member in self.members.value or ()))
 
     @property
-    def launch(self) -> Launch | None:
+    def launch(self) -> LaunchConfig | None:
         """The node's etcd startup configuration, or None if its EtcdSpec is missing or incomplete."""
-        name = mapping(self.etcd_spec.value).get("name")
+        name = mapping_or_empty(self.etcd_spec.value).get("name")
         hosts = self.advertised_addresses
         if not name or not hosts:
             return None
-        return Launch(
+        return LaunchConfig(
             member_name=str(name),
             data_dir=DATA_DIRECTORY,
-            peer_urls=tuple(f"https://{host_and_port(host, 2380)}" for host in hosts),
-            client_urls=tuple(f"https://{host_and_port(host, 2379)}" for host in hosts),
+            peer_urls=tuple(f"https://{join_host_port(host, 2380)}" for host in hosts),
+            client_urls=tuple(f"https://{join_host_port(host, 2379)}" for host in hosts),
             forces_new_cluster="cluster.etcd.extraArgs" if forces_new_cluster(self.etcd_spec.value) else "",
         )
 
@@ -340,7 +340,7 @@ class TalosReport:
 
     @property
     def advertised_addresses(self) -> tuple[str, ...]:
-        return tuple(map(str, items(mapping(self.etcd_spec.value).get("advertisedAddresses"))))
+        return tuple(map(str, items_or_empty(mapping_or_empty(self.etcd_spec.value).get("advertisedAddresses"))))
 
 
 def is_time_synced(status: object) -> bool | None:
@@ -348,7 +348,7 @@ def is_time_synced(status: object) -> bool | None:
 
     A node with time synchronization disabled counts as synchronized.
     """
-    time_status = mapping(status)
+    time_status = mapping_or_empty(status)
     if time_status.get("syncDisabled"):
         return True
     synced = time_status.get("synced")
@@ -366,9 +366,9 @@ def forces_new_cluster(spec: object) -> bool:
     return _extra_argument(spec, "force-new-cluster").lower() in ("1", "t", "true")
 
 
-def started_with(spec: object) -> tuple[str, ...]:
+def extra_flags(spec: object) -> tuple[str, ...]:
     """Return the cluster.etcd.extraArgs in a node's EtcdSpec as command-line flags."""
-    names = mapping(mapping(spec).get("extraArgs"))
+    names = mapping_or_empty(mapping_or_empty(spec).get("extraArgs"))
     return tuple(f"--{name}={value}" for name in names if (value := _extra_argument(spec, name)))
 
 
@@ -377,7 +377,7 @@ def _extra_argument(spec: object, name: str) -> str:
 
     Since Talos 1.13, an argument can have several values (`{values: [...]}`). The last value takes precedence.
     """
-    value = mapping(mapping(spec).get("extraArgs")).get(name)
+    value = mapping_or_empty(mapping_or_empty(spec).get("extraArgs")).get(name)
     if isinstance(value, dict):
         value = value.get("values")
     if isinstance(value, list):
@@ -385,11 +385,11 @@ def _extra_argument(spec: object, name: str) -> str:
     return str(value) if isinstance(value, str | int) else ""
 
 
-def mapping(value: object) -> Mapping[str, Any]:
+def mapping_or_empty(value: object) -> Mapping[str, Any]:
     """Return `value` if it is a dictionary, or an empty dictionary otherwise."""
     return value if isinstance(value, dict) else {}
 
 
-def items(value: object) -> tuple[Any, ...]:
+def items_or_empty(value: object) -> tuple[Any, ...]:
     """Return `value` as a tuple if it is a list, or an empty tuple otherwise."""
     return tuple(value) if isinstance(value, list) else ()

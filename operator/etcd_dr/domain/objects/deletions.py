@@ -22,21 +22,21 @@ from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.object_keys import (
     ANY_PREFIX,
     ClusterKeys,
-    KeyPlace,
+    ParsedObjectKey,
 )
-from etcd_dr.domain.objects.body import Step
-from etcd_dr.domain.objects.stored import DELETION, METADATA, SPEC, may_be_going, read_object
+from etcd_dr.domain.objects.body import ObjectField
+from etcd_dr.domain.objects.stored import DELETION_TIMESTAMP, METADATA, SPEC, may_be_terminating, read_object
 
-_RENEWED = Step(4, "renewTime")
-NOISE = frozenset({"events", "leases", "endpointslices", "tokenreviews"})
+_RENEW_TIME = ObjectField(4, "renewTime")
+EPHEMERAL_RESOURCES = frozenset({"events", "leases", "endpointslices", "tokenreviews"})
 """Resource types that are constantly created and deleted in normal operation."""
-BY_THEMSELVES = NOISE | {"pods", "replicasets", "controllerrevisions", "jobs", "endpoints"}
+ROUTINELY_DELETED_RESOURCES = EPHEMERAL_RESOURCES | {"pods", "replicasets", "controllerrevisions", "jobs", "endpoints"}
 """Resource types that controllers delete routinely, so users rarely need to restore them."""
-DEFINITIONS = "customresourcedefinitions"
-_KEYS_REMEMBERED = 20_000
-_Told = tuple[int, datetime, bool]
+CRD_RESOURCE = "customresourcedefinitions"
+_KEY_CACHE_SIZE = 20_000
+_TimeSample = tuple[int, datetime, bool]
 """A revision, a timestamp read from the object written at that revision, and whether the timestamp may be stale."""
-_TIMED_DELETIONS = ("namespaces", DEFINITIONS, "persistentvolumeclaims")
+_TIMED_DELETIONS = ("namespaces", CRD_RESOURCE, "persistentvolumeclaims")
 """Resource types whose `deletionTimestamp` is the time of the request. On a pod, that field is a future deadline."""
 
 
@@ -54,13 +54,13 @@ class ObjectDeletion:
     """
 
     key: bytes
-    begun: int
-    before: int
+    start_revision: int
+    last_good_revision: int
     at: datetime | None = None
-    is_going: bool = False
-    went_with: str = ""
-    is_back: bool = False
-    ended: int = 0
+    is_terminating: bool = False
+    deleted_with: str = ""
+    is_recreated: bool = False
+    end_revision: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -68,7 +68,7 @@ class RevisionTimes:
     """Approximate write times of revisions, stored as two parallel lists in revision order."""
 
     revisions: Sequence[int] = ()
-    moments: Sequence[datetime] = ()
+    timestamps: Sequence[datetime] = ()
 
     def covers(self, revision: int) -> bool:
         """Return whether `revision` is at or after the oldest revision with a known time."""
@@ -78,71 +78,79 @@ class RevisionTimes:
         """Return when a revision was written, accurate to a few seconds, or None if no times are known."""
         if not self.revisions:
             return None
-        return self.moments[min(bisect_left(self.revisions, revision), len(self.revisions) - 1)]
+        return self.timestamps[min(bisect_left(self.revisions, revision), len(self.revisions) - 1)]
 
 
 @dataclass(frozen=True, slots=True)
-class Recent:
+class RecentDeletions:
     """The object deletions and revision times found in the history since the last compaction."""
 
     deletions: Mapping[bytes, ObjectDeletion]
-    clock: RevisionTimes
+    revision_times: RevisionTimes
 
 
-def recent_deletions(changes: Iterable[KeyVersion], *, keys: ClusterKeys = ANY_PREFIX) -> Recent:
+def find_recent_deletions(changes: Iterable[KeyVersion], *, keys: ClusterKeys = ANY_PREFIX) -> RecentDeletions:
     """Find the most recent deletion of each object. `changes` must be ordered newest first."""
     candidates: dict[bytes, ObjectDeletion] = {}
     finished_keys: set[bytes] = set()
-    samples: list[_Told] = []
-    parse_key = lru_cache(_KEYS_REMEMBERED)(keys.place_of)
+    samples: list[_TimeSample] = []
+    parse_key = lru_cache(_KEY_CACHE_SIZE)(keys.parse_key)
     for change in changes:
         key = change.key
         if (parsed_key := parse_key(key)) is None:
             continue
-        samples += _told_by(change, parsed_key)
-        if parsed_key.own_resource not in NOISE and key not in finished_keys:
+        samples += _time_samples(change, parsed_key)
+        if parsed_key.built_in_resource not in EPHEMERAL_RESOURCES and key not in finished_keys:
             previous = candidates.get(key) or ObjectDeletion(key, 0, 0)
-            candidates[key] = deletion = _with_earlier(previous, change)
-            if deletion is previous and deletion.begun:
+            candidates[key] = deletion = _merge_older_version(previous, change)
+            if deletion is previous and deletion.start_revision:
                 finished_keys.add(key)
-    clock = _clock(reversed(samples))
+    clock = _build_time_index(reversed(samples))
     deletions = {
-        key: replace(deletion, before=deletion.begun - 1, at=clock.time_of(deletion.begun))
+        key: replace(
+            deletion, last_good_revision=deletion.start_revision - 1, at=clock.time_of(deletion.start_revision)
+        )
         for key, deletion in candidates.items()
-        if deletion.begun
+        if deletion.start_revision
     }
-    return Recent(_gone_together(deletions, keys), clock)
+    return RecentDeletions(_link_cascading_deletions(deletions, keys), clock)
 
 
-def revision_times(changes: Iterable[KeyVersion], *, keys: ClusterKeys) -> RevisionTimes:
+def estimate_revision_times(changes: Iterable[KeyVersion], *, keys: ClusterKeys) -> RevisionTimes:
     """Estimate revision times like `find_recent_deletions`, but save memory by not tracking deletions."""
-    parse_key = lru_cache(_KEYS_REMEMBERED)(keys.place_of)
+    parse_key = lru_cache(_KEY_CACHE_SIZE)(keys.parse_key)
     samples = [
-        sample for change in changes if (parsed_key := parse_key(change.key)) for sample in _told_by(change, parsed_key)
+        sample
+        for change in changes
+        if (parsed_key := parse_key(change.key))
+        for sample in _time_samples(change, parsed_key)
     ]
-    return _clock(reversed(samples))
+    return _build_time_index(reversed(samples))
 
 
-def _with_earlier(deletion: ObjectDeletion, change: KeyVersion) -> ObjectDeletion:
+def _merge_older_version(deletion: ObjectDeletion, change: KeyVersion) -> ObjectDeletion:
     """Update a key's most recent deletion with the next older version of that key.
 
     A `start_revision` of 0 means that no deletion has been found yet. If a deletion has been found and `change`
     predates it, the same instance is returned, and the caller can skip older versions.
     """
     value = change.value or b""
-    obj = read_object(change.key, value) if may_be_going(value) else None
-    is_terminating = obj is not None and obj.is_going
-    if deletion.begun:
-        return replace(deletion, begun=change.revision) if is_terminating else deletion
+    obj = read_object(change.key, value) if may_be_terminating(value) else None
+    is_terminating = obj is not None and obj.is_terminating
+    if deletion.start_revision:
+        return replace(deletion, start_revision=change.revision) if is_terminating else deletion
     if change.value is None or is_terminating:
         end_revision = 0 if is_terminating else change.revision
         return replace(
-            deletion, begun=change.revision, is_going=is_terminating and not deletion.is_back, ended=end_revision
+            deletion,
+            start_revision=change.revision,
+            is_terminating=is_terminating and not deletion.is_recreated,
+            end_revision=end_revision,
         )
-    return deletion if deletion.is_back else replace(deletion, is_back=True)
+    return deletion if deletion.is_recreated else replace(deletion, is_recreated=True)
 
 
-def _clock(samples: Iterable[_Told]) -> RevisionTimes:
+def _build_time_index(samples: Iterable[_TimeSample]) -> RevisionTimes:
     """Build a time index from samples in revision order, discarding stale timestamps.
 
     A namespace that is stuck terminating is written repeatedly with its original `deletionTimestamp`.
@@ -154,61 +162,66 @@ def _clock(samples: Iterable[_Told]) -> RevisionTimes:
     return RevisionTimes([revision for revision, _ in accepted], [timestamp for _, timestamp in accepted])
 
 
-def _told_by(change: KeyVersion, parsed_key: KeyPlace) -> Iterator[_Told]:
-    if (timestamp := _time_in(change, parsed_key)) is not None:
-        yield change.revision, timestamp, change.version > 1 and parsed_key.own_resource in _TIMED_DELETIONS
+def _time_samples(change: KeyVersion, parsed_key: ParsedObjectKey) -> Iterator[_TimeSample]:
+    if (timestamp := _extract_timestamp(change, parsed_key)) is not None:
+        yield change.revision, timestamp, change.version > 1 and parsed_key.built_in_resource in _TIMED_DELETIONS
 
 
-def _time_in(change: KeyVersion, parsed_key: KeyPlace) -> datetime | None:
+def _extract_timestamp(change: KeyVersion, parsed_key: ParsedObjectKey) -> datetime | None:
     """Return the Lease renewal, creation or deletion time recorded in a key version, if any."""
-    is_lease = parsed_key.own_resource == "leases"
-    if not is_lease and change.version != 1 and parsed_key.own_resource not in _TIMED_DELETIONS:
+    is_lease = parsed_key.built_in_resource == "leases"
+    if not is_lease and change.version != 1 and parsed_key.built_in_resource not in _TIMED_DELETIONS:
         return None
     obj = read_object(change.key, change.value or b"")
     if obj is None:
         return None
     if is_lease:
-        return obj.body.moment(SPEC, _RENEWED)
-    if obj.is_going:
-        return obj.body.moment(METADATA, DELETION)
+        return obj.body.timestamp(SPEC, _RENEW_TIME)
+    if obj.is_terminating:
+        return obj.body.timestamp(METADATA, DELETION_TIMESTAMP)
     return obj.created_at if change.version == 1 else None
 
 
-Holders = Mapping[tuple[str, str], ObjectDeletion]
+ParentDeletions = Mapping[tuple[str, str], ObjectDeletion]
 """Deletions of namespaces and CRDs, keyed by resource type and name."""
 
 
-def holders_among(deletions: Mapping[bytes, ObjectDeletion], keys: ClusterKeys) -> Holders:
+def index_parent_deletions(deletions: Mapping[bytes, ObjectDeletion], keys: ClusterKeys) -> ParentDeletions:
     """Return the deletions of namespaces and CRDs, which cascade to other objects."""
     return {
-        (parsed_key.own_resource, parsed_key.rest[-1]): deletion
+        (parsed_key.built_in_resource, parsed_key.rest[-1]): deletion
         for key, deletion in deletions.items()
-        if (parsed_key := keys.place_of(key)) is not None and parsed_key.own_resource in ("namespaces", DEFINITIONS)
+        if (parsed_key := keys.parse_key(key)) is not None
+        and parsed_key.built_in_resource in ("namespaces", CRD_RESOURCE)
     }
 
 
-def taken_along_by(parsed_key: KeyPlace, parents: Holders) -> Iterator[tuple[ObjectDeletion, str]]:
+def find_parent_deletions(
+    parsed_key: ParsedObjectKey, parents: ParentDeletions
+) -> Iterator[tuple[ObjectDeletion, str]]:
     """Yield the deletions of an object's namespace and CRD, each with a description for messages."""
     if len(parsed_key.rest) > 1 and (namespace := parents.get(("namespaces", parsed_key.rest[0]))) is not None:
         yield namespace, f"namespace {parsed_key.rest[0]}"
-    if (crd := parents.get((DEFINITIONS, f"{parsed_key.resource}.{parsed_key.group}"))) is not None:
+    if (crd := parents.get((CRD_RESOURCE, f"{parsed_key.resource}.{parsed_key.group}"))) is not None:
         yield crd, "its definition"
 
 
-def _gone_together(deletions: Mapping[bytes, ObjectDeletion], keys: ClusterKeys) -> Mapping[bytes, ObjectDeletion]:
+def _link_cascading_deletions(
+    deletions: Mapping[bytes, ObjectDeletion], keys: ClusterKeys
+) -> Mapping[bytes, ObjectDeletion]:
     """Move the restore revision of cascade-deleted objects to before the deletion of their namespace or CRD.
 
     Later versions are unsuitable because controllers modify objects that are about to be deleted.
     """
     adjusted = dict(deletions)
-    parents = holders_among(deletions, keys)
+    parents = index_parent_deletions(deletions, keys)
     for key, deletion in deletions.items():
-        parsed_key = keys.place_of(key)
+        parsed_key = keys.parse_key(key)
         if parsed_key is None:
             continue
-        for parent, name in taken_along_by(parsed_key, parents):
+        for parent, name in find_parent_deletions(parsed_key, parents):
             # An object deleted after the parent was removed belonged to a new parent with the same name.
-            if parent.begun <= deletion.begun <= (parent.ended or deletion.begun):
-                before = min(adjusted[key].before, parent.before)
-                adjusted[key] = replace(deletion, before=before, went_with=name)
+            if parent.start_revision <= deletion.start_revision <= (parent.end_revision or deletion.start_revision):
+                before = min(adjusted[key].last_good_revision, parent.last_good_revision)
+                adjusted[key] = replace(deletion, last_good_revision=before, deleted_with=name)
     return adjusted

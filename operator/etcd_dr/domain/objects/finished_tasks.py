@@ -6,15 +6,15 @@ import re
 from collections.abc import Iterator, Mapping
 from typing import Any
 
-from etcd_dr.domain.objects.body import Step
+from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.rules import PHASE
 from etcd_dr.domain.objects.stored import STATUS, StoredObject
 
-_COMPLETED = Step(3, "completionTime")
-_CONDITIONS = Step(1, "conditions")
-_CONDITION_TYPE = Step(1, "type")
-_CONDITION_STATUS = Step(2, "status")
-_ENDED_AT = re.compile(
+_COMPLETION_TIME = ObjectField(3, "completionTime")
+_CONDITIONS = ObjectField(1, "conditions")
+_CONDITION_TYPE = ObjectField(1, "type")
+_CONDITION_STATUS = ObjectField(2, "status")
+_COMPLETION_FIELD = re.compile(
     r"((restore)?complet(e|ed|ion)|end(ed)?|executed|finish(ed)?|succeeded|termination)(at|date|time|timestamp)?"
     r"|lastManualSync",
     re.I,
@@ -24,15 +24,15 @@ _ENDED_AT = re.compile(
 Examples are `completionTime` (Tekton), `finishedAt` (Argo), `completed` (Percona), `restoreComplete` (AWX) and
 `lastManualSync` (VolSync, where a second run would overwrite the volume with an old backup).
 """
-_STARTED_AT = re.compile(r"start(ed)?(at|time|timestamp)", re.I)
-_WORK = re.compile(
+_START_FIELD = re.compile(r"start(ed)?(at|time|timestamp)", re.I)
+_TASK_KIND = re.compile(
     r"(Action|Backup|Build|Challenge|Clone|Download|Execution|Export|Import|Job|Migration|Operation|Order|Request"
     r"|Restore|Run|Session|Snapshot|Task|Test|Upgrade|Upload|Workflow)(Set)?$"
 )
 """Matches the suffixes of kinds that represent one-time tasks."""
-_COPY = re.compile(r"(Backup|Snapshot)$")
-_PHASES = ("phase", "stage", "state", "status")
-_PHASES_OF_WORK = (
+_BACKUP_KIND = re.compile(r"(Backup|Snapshot)$")
+_PHASE_FIELDS = ("phase", "stage", "state", "status")
+_TASK_PHASE_FIELDS = (
     "state.phase",
     "applicationState.state",
     "jobStatus.state",
@@ -45,7 +45,7 @@ _PHASES_OF_WORK = (
 `operationState` (Argo CD) and `lastOperation` (Gardener) are excluded because they describe a single operation on a
 long-running resource.
 """
-_DONE = frozenset(
+_FINISHED_PHASES = frozenset(
     (
         "cancelled",
         "canceled",
@@ -62,20 +62,20 @@ _DONE = frozenset(
         "terminated",
     )
 )
-_FAILED = frozenset(("aborted", "error", "errored", "failed", "failedvalidation", "submissionfailed"))
-_SAID_OF_WORK = _FAILED | {"inconclusive", "processed", "succeed", "success"}
+_FAILED_PHASES = frozenset(("aborted", "error", "errored", "failed", "failedvalidation", "submissionfailed"))
+_TERMINAL_TASK_PHASES = _FAILED_PHASES | {"inconclusive", "processed", "succeed", "success"}
 """Phases that are terminal only for one-time tasks, such as `Processed` on a Velero backup deletion request."""
-_OVER_BY_GROUP = {"acme.cert-manager.io": frozenset(("expired", "invalid", "valid"))}
+_TERMINAL_PHASES_BY_GROUP = {"acme.cert-manager.io": frozenset(("expired", "invalid", "valid"))}
 """Phases that are terminal only in a specific API group. Long-running resources in other groups also use them."""
-_ENDS = frozenset(("allrecovered", "complete", "completed", "done", "finished", "succeeded"))
+_TERMINAL_CONDITIONS = frozenset(("allrecovered", "complete", "completed", "done", "finished", "succeeded"))
 """Condition types that indicate completion. Chaos Mesh sets `AllRecovered` on a finished experiment.
 
 `Successful` is excluded because Ansible operators set it on long-running resources.
 """
-_LIVES = frozenset(("available", "running"))
-_ANSWERS = {("cert-manager.io", "CertificateRequest"): frozenset(("denied", "failed", "issued"))}
+_RUNNING_CONDITIONS = frozenset(("available", "running"))
+_FINAL_READY_REASONS = {("cert-manager.io", "CertificateRequest"): frozenset(("denied", "failed", "issued"))}
 """For each request kind, the reasons on the `Ready` condition that indicate a final result."""
-_LASTS = frozenset(
+_LONG_RUNNING_KINDS = frozenset(
     (
         ("argoproj.io", "Rollout"),
         ("clickhouse.altinity.com", "ClickHouseInstallation"),
@@ -85,7 +85,7 @@ _LASTS = frozenset(
         ("operators.coreos.com", "ClusterServiceVersion"),
     )
 )
-_THERE_BEFORE = (
+_EXISTING_SNAPSHOT_FIELDS = (
     "volumeSnapshotContentName",
     "snapshotHandle",
     "volumeGroupSnapshotContentName",
@@ -95,7 +95,7 @@ _THERE_BEFORE = (
 _BUILD = ("build.openshift.io", "Build")
 
 
-def finished_by(obj: StoredObject) -> str:
+def completion_evidence(obj: StoredObject) -> str:
     """Return evidence that the object is a finished task, such as `status.phase: Succeeded`, or an empty string.
 
     A restored object has no status, so its controller would run the task again. Restoring it therefore needs approval.
@@ -105,26 +105,26 @@ def finished_by(obj: StoredObject) -> str:
     can also fail, so `Failed` counts only if the kind or a start time suggests a task. Other ambiguous cases count as
     finished, because an unnecessary approval is cheaper than running a migration twice.
     """
-    if obj.own_kind:
-        return _job(obj) if obj.own_kind == "Job" else ""
-    if (obj.group, obj.kind) in _LASTS:
+    if obj.builtin_kind:
+        return _job_completion(obj) if obj.builtin_kind == "Job" else ""
+    if (obj.group, obj.kind) in _LONG_RUNNING_KINDS:
         return ""
     if not obj.body.is_json:
         # OpenShift stores its kinds as protobuf, and field 3 is not the status in all of them.
         phase = obj.body.text(STATUS, PHASE) if (obj.group, obj.kind) == _BUILD else ""
-        return f"status.phase: {phase}" if _plain(phase) in _DONE | _FAILED else ""
+        return f"status.phase: {phase}" if _normalize(phase) in _FINISHED_PHASES | _FAILED_PHASES else ""
     status = obj.body.content.get("status")
-    return next(_signs(obj, status), "") if isinstance(status, dict) else ""
+    return next(_completion_signs(obj, status), "") if isinstance(status, dict) else ""
 
 
-def _job(obj: StoredObject) -> str:
+def _job_completion(obj: StoredObject) -> str:
     for condition in obj.body.parts(STATUS, _CONDITIONS):
         if condition.text(_CONDITION_TYPE) in ("Complete", "Failed") and condition.text(_CONDITION_STATUS) == "True":
             return f"condition {condition.text(_CONDITION_TYPE)}"
-    return "status.completionTime" if obj.body.has(STATUS, _COMPLETED) else ""
+    return "status.completionTime" if obj.body.has(STATUS, _COMPLETION_TIME) else ""
 
 
-def _signs(obj: StoredObject, status: Mapping[str, Any]) -> Iterator[str]:
+def _completion_signs(obj: StoredObject, status: Mapping[str, Any]) -> Iterator[str]:
     """Yield a description of each status field or condition that indicates a finished task."""
     raw_conditions = status.get("conditions")
     conditions = (
@@ -132,57 +132,60 @@ def _signs(obj: StoredObject, status: Mapping[str, Any]) -> Iterator[str]:
         if isinstance(raw_conditions, list)
         else []
     )
-    if status.get("readyToUse") is True and _is_taken(obj):
+    if status.get("readyToUse") is True and _takes_new_snapshot(obj):
         yield "status.readyToUse"
     is_running = any(
-        _plain(condition.get("type")) in _LIVES and condition.get("status") == "True" for condition in conditions
+        _normalize(condition.get("type")) in _RUNNING_CONDITIONS and condition.get("status") == "True"
+        for condition in conditions
     )
-    if is_running and not _WORK.search(obj.kind):  # Ansible operators leave `Running` set on finished restores
+    if is_running and not _TASK_KIND.search(obj.kind):  # Ansible operators leave `Running` set on finished restores
         return
     for name, value in status.items():
-        if _ENDED_AT.fullmatch(name) and (value is True or (value and isinstance(value, str))):
+        if _COMPLETION_FIELD.fullmatch(name) and (value is True or (value and isinstance(value, str))):
             yield f"status.{name}"
-    terminal_phases = _over(obj, status)
-    for path in (*_PHASES, *_PHASES_OF_WORK):
-        value = _at(status, path)
-        if _plain(value) in (terminal_phases if path in _PHASES else _DONE | _FAILED):
+    terminal_phases = _terminal_phases(obj, status)
+    for path in (*_PHASE_FIELDS, *_TASK_PHASE_FIELDS):
+        value = _get_path(status, path)
+        if _normalize(value) in (terminal_phases if path in _PHASE_FIELDS else _FINISHED_PHASES | _FAILED_PHASES):
             yield f"status.{path}: {value}"
-    final_reasons = _ANSWERS.get((obj.group, obj.kind), frozenset())
+    final_reasons = _FINAL_READY_REASONS.get((obj.group, obj.kind), frozenset())
     for condition in conditions:
-        name = _plain(condition.get("type"))
+        name = _normalize(condition.get("type"))
         condition_status = condition.get("status")
         # Tekton sets `Succeeded` to False for a failed run, and to Unknown for a run in progress.
-        is_terminal = name in _ENDS or (name == "failed" and name in terminal_phases)
+        is_terminal = name in _TERMINAL_CONDITIONS or (name == "failed" and name in terminal_phases)
         has_finished = is_terminal and (
             condition_status == "True" or (name == "succeeded" and condition_status == "False")
         )
-        if has_finished or (name == "ready" and _plain(condition.get("reason")) in final_reasons):
+        if has_finished or (name == "ready" and _normalize(condition.get("reason")) in final_reasons):
             yield f"condition {condition['type']}: {condition.get('reason') or condition_status}"
 
 
-def _over(obj: StoredObject, status: Mapping[str, Any]) -> frozenset[str]:
+def _terminal_phases(obj: StoredObject, status: Mapping[str, Any]) -> frozenset[str]:
     """Return the normalized phase names that are terminal for this object."""
-    is_task = _WORK.search(obj.kind) or any(value and _STARTED_AT.fullmatch(name) for name, value in status.items())
-    kind_phases = _SAID_OF_WORK if is_task else frozenset[str]()
-    if _COPY.search(obj.kind):
+    is_task = _TASK_KIND.search(obj.kind) or any(
+        value and _START_FIELD.fullmatch(name) for name, value in status.items()
+    )
+    kind_phases = _TERMINAL_TASK_PHASES if is_task else frozenset[str]()
+    if _BACKUP_KIND.search(obj.kind):
         kind_phases |= {"ready"}
-    return _DONE | kind_phases | _OVER_BY_GROUP.get(obj.group, frozenset())
+    return _FINISHED_PHASES | kind_phases | _TERMINAL_PHASES_BY_GROUP.get(obj.group, frozenset())
 
 
-def _is_taken(obj: StoredObject) -> bool:
+def _takes_new_snapshot(obj: StoredObject) -> bool:
     """Return whether recreating this volume snapshot object would take a new snapshot of the disk's current data."""
     spec = obj.body.content.get("spec")
     source = spec.get("source") if isinstance(spec, dict) else None
-    return not (isinstance(source, dict) and any(source.get(name) for name in _THERE_BEFORE))
+    return not (isinstance(source, dict) and any(source.get(name) for name in _EXISTING_SNAPSHOT_FIELDS))
 
 
-def _at(status: Mapping[str, Any], path: str) -> Any:
+def _get_path(status: Mapping[str, Any], path: str) -> Any:
     value: Any = status
     for name in path.split("."):
         value = value.get(name) if isinstance(value, dict) else None
     return value
 
 
-def _plain(value: object) -> str:
+def _normalize(value: object) -> str:
     """Normalize case and separators, so that `PARTIALLY_FAILED` and `PartiallyFailed` compare equal."""
     return re.sub(r"[ _-]", "", value).lower() if isinstance(value, str) else ""

@@ -16,21 +16,21 @@ from typing import NamedTuple
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.object_keys import (
     ANY_PREFIX,
-    MARKS,
-    USUAL_PREFIX,
-    is_own_group,
-    is_usual,
-    keys_of_each,
-    likely_prefix,
-    prefixes_among,
+    DEFAULT_ETCD_PREFIX,
+    MARKER_SUFFIXES,
+    detect_cluster_prefixes,
+    guess_prefix,
+    is_built_in_group,
+    is_standard_object_key,
+    partition_keyspace,
 )
-from etcd_dr.domain.objects.deletions import BY_THEMSELVES
-from etcd_dr.domain.objects.stored import is_mark, read_object, sealed_object
-from etcd_dr.domain.objects.wanted import kind_names
+from etcd_dr.domain.objects.deletions import ROUTINELY_DELETED_RESOURCES
+from etcd_dr.domain.objects.selector import kind_display_names
+from etcd_dr.domain.objects.stored import encrypted_placeholder, is_cluster_marker, read_object
 from etcd_dr.domain.packed import PackedRows
 from etcd_dr.domain.usage import UsageTable
 
-_MADE_AGAIN = BY_THEMSELVES | {
+_CONTROLLER_MANAGED_RESOURCES = ROUTINELY_DELETED_RESOURCES | {
     "nodes",
     "csinodes",
     "volumeattachments",
@@ -38,16 +38,16 @@ _MADE_AGAIN = BY_THEMSELVES | {
     "csistoragecapacities",
 }
 """Built-in resource types whose object counts fluctuate in normal operation."""
-_TOLD_APART = ("namespaces", "")
+_NAMESPACE_RESOURCE = ("namespaces", "")
 """The resource and group of Namespace objects. Their deletion is reported through `NamespaceLoss.is_gone`."""
-_FOLDERS_WITHOUT_OBJECTS = 10_000
+_MAX_FOLDERS_WITHOUT_OBJECTS = 10_000
 """If this many key folders contain no object, the database is assumed not to belong to Kubernetes."""
 _NOTABLE_SHARE = 0.1
-_MOST_TRIED = 5
+_MAX_SAMPLES = 5
 """The maximum number of values to try per collection when looking for a decodable object."""
 
 
-class Collection(NamedTuple):
+class ObjectCollection(NamedTuple):
     """Identifies all objects of one kind in one namespace.
 
     `namespace` is empty for cluster-scoped objects. `prefix` distinguishes Kubernetes clusters that share one etcd.
@@ -57,35 +57,35 @@ class Collection(NamedTuple):
     resource: str
     kind: str
     group: str
-    prefix: str = USUAL_PREFIX
+    prefix: str = DEFAULT_ETCD_PREFIX
 
     @property
-    def place(self) -> tuple[str, str, str, str]:
+    def stable_key(self) -> tuple[str, str, str, str]:
         """An identifier that does not change when encryption at rest is enabled.
 
         The kind and group of an encrypted object are inferred from its etcd key, which omits built-in groups.
         """
-        return self.prefix, self.namespace, self.resource, "" if is_own_group(self.group) else self.group
+        return self.prefix, self.namespace, self.resource, "" if is_built_in_group(self.group) else self.group
 
     @property
-    def is_made_again(self) -> bool:
-        return self.resource in _MADE_AGAIN and is_own_group(self.group)
+    def is_controller_managed(self) -> bool:
+        return self.resource in _CONTROLLER_MANAGED_RESOURCES and is_built_in_group(self.group)
 
 
-Counts = Mapping[Collection, int]
+ObjectCounts = Mapping[ObjectCollection, int]
 
 
-def count_objects(live: Iterable[tuple[bytes, memoryview]]) -> Counts:
+def count_objects(live: Iterable[tuple[bytes, memoryview]]) -> ObjectCounts:
     """Return the number of objects in each collection, given the live keys and their records."""
-    counts: Counter[Collection] = Counter()
+    counts: Counter[ObjectCollection] = Counter()
     for collection, count in count_folders(live):
         counts[collection] += count
     return counts
 
 
 def count_folders(
-    live: Iterable[tuple[bytes, memoryview]], *, unread: Callable[[bytes], object] = lambda _: None
-) -> Iterator[tuple[Collection, int]]:
+    live: Iterable[tuple[bytes, memoryview]], *, on_unreadable: Callable[[bytes], object] = lambda _: None
+) -> Iterator[tuple[ObjectCollection, int]]:
     """Yield the collection and object count of each folder, which is the part of a key before its last slash.
 
     A folder is skipped if none of its sampled values can be decoded. `on_unreadable` is called with each sampled object
@@ -96,38 +96,38 @@ def count_folders(
     marker_keys: list[bytes] = []
     unreadable_keys: dict[bytes, list[bytes]] = {}
     for key, record in live:
-        if key.endswith(MARKS) and is_mark(key, KeyVersion.parse(record).value or b""):
+        if key.endswith(MARKER_SUFFIXES) and is_cluster_marker(key, KeyVersion.parse(record).value or b""):
             marker_keys.append(key)
         folder = key[: key.rfind(b"/")]
         previous_count = counts.get(folder, 0)
         counts[folder] = previous_count + 1
         has_sample = previous_count > len(unreadable_keys.get(folder, ()))
-        if previous_count >= _MOST_TRIED or has_sample:
+        if previous_count >= _MAX_SAMPLES or has_sample:
             continue
-        if len(counts) > _FOLDERS_WITHOUT_OBJECTS and not samples:
+        if len(counts) > _MAX_FOLDERS_WITHOUT_OBJECTS and not samples:
             return
         if (obj := read_object(key, KeyVersion.parse(record).value or b"")) is not None:
             samples.append((key, obj.namespace, obj.kind, obj.group, obj.encrypted))
         else:
             unreadable_keys.setdefault(folder, []).append(key)
-    clusters = keys_of_each(prefixes_among(marker_keys))
+    clusters = partition_keyspace(detect_cluster_prefixes(marker_keys))
     for key in chain.from_iterable(unreadable_keys.values()):
-        if is_usual(key) or any(cluster.place_of(key) for cluster in clusters):
-            unread(key)
+        if is_standard_object_key(key) or any(cluster.parse_key(key) for cluster in clusters):
+            on_unreadable(key)
     for key, namespace, kind, group, encrypted in samples:
-        keys = next((cluster for cluster in clusters if cluster.place_of(key) is not None), ANY_PREFIX)
-        if (parsed_key := keys.place_of(key)) is None:  # not a Kubernetes object
+        keys = next((cluster for cluster in clusters if cluster.parse_key(key) is not None), ANY_PREFIX)
+        if (parsed_key := keys.parse_key(key)) is None:  # not a Kubernetes object
             continue
-        prefix = likely_prefix(key) if keys.prefix is None else keys.prefix
-        collection = Collection(namespace, parsed_key.resource, kind, group, prefix)
+        prefix = guess_prefix(key) if keys.prefix is None else keys.prefix
+        collection = ObjectCollection(namespace, parsed_key.resource, kind, group, prefix)
         if encrypted:  # parse the key again now that the cluster's prefix is known
-            obj = sealed_object(parsed_key, encrypted)
-            collection = Collection(obj.namespace, parsed_key.resource, obj.kind, obj.group, prefix)
+            obj = encrypted_placeholder(parsed_key, encrypted)
+            collection = ObjectCollection(obj.namespace, parsed_key.resource, obj.kind, obj.group, prefix)
         yield collection, counts.pop(key[: key.rfind(b"/")])
 
 
 @dataclass(frozen=True, slots=True)
-class Vanished:
+class NamespaceLoss:
     """The objects that disappeared from one namespace between two snapshots.
 
     `namespace` is empty for cluster-scoped objects. `kinds` lists each kind with the number lost, largest first. The
@@ -138,49 +138,51 @@ class Vanished:
     kinds: tuple[tuple[str, int], ...]
     is_gone: bool = False
     """Whether the namespace itself was deleted."""
-    prefix: str = USUAL_PREFIX
+    prefix: str = DEFAULT_ETCD_PREFIX
     """The key prefix of the Kubernetes cluster, since several clusters can share one etcd."""
 
     @property
-    def lost(self) -> int:
+    def lost_count(self) -> int:
         return sum(count for _, count in self.kinds)
 
 
-def vanished(before: Counts, after: Counts) -> tuple[Vanished, ...]:
+def find_namespace_losses(before: ObjectCounts, after: ObjectCounts) -> tuple[NamespaceLoss, ...]:
     """Return the namespaces that have fewer objects than before, largest loss first.
 
     Resource types that controllers routinely create and delete are ignored.
     """
     remaining: Counter[tuple[str, str, str, str]] = Counter()
     for collection, count in after.items():
-        remaining[collection.place] += count
+        remaining[collection.stable_key] += count
     lost: dict[tuple[str, str], Counter[tuple[str, str]]] = {}
     for collection, count in before.items():
-        decrease = count - remaining[collection.place]
-        if decrease > 0 and not collection.is_made_again and collection.place[2:] != _TOLD_APART:
+        decrease = count - remaining[collection.stable_key]
+        if decrease > 0 and not collection.is_controller_managed and collection.stable_key[2:] != _NAMESPACE_RESOURCE:
             namespace_key = collection.prefix, collection.namespace
             lost.setdefault(namespace_key, Counter())[collection.kind, collection.group] += decrease
     existing_namespaces = {(collection.prefix, collection.namespace) for collection in after}
     rows = [
-        Vanished(name, _named(kinds), bool(name) and (prefix, name) not in existing_namespaces, prefix)
+        NamespaceLoss(
+            name, _counts_by_kind_name(kinds), bool(name) and (prefix, name) not in existing_namespaces, prefix
+        )
         for (prefix, name), kinds in lost.items()
     ]
-    return tuple(sorted(rows, key=lambda row: (-row.lost, row.namespace, row.prefix)))
+    return tuple(sorted(rows, key=lambda row: (-row.lost_count, row.namespace, row.prefix)))
 
 
-def _named(lost: Counter[tuple[str, str]]) -> tuple[tuple[str, int], ...]:
+def _counts_by_kind_name(lost: Counter[tuple[str, str]]) -> tuple[tuple[str, int], ...]:
     """Return (kind, count) pairs, largest first. Ambiguous kinds are qualified with their API group."""
     group_counts = Counter(kind for kind, _ in lost)
-    names = kind_names((kind, group) for kind, group in lost if group_counts[kind] > 1)
+    names = kind_display_names((kind, group) for kind, group in lost if group_counts[kind] > 1)
     return tuple((names.get((kind, group), kind), count) for (kind, group), count in lost.most_common())
 
 
-def lost_by_namespace(changes: Iterable[KeyVersion], *, prefixes: Iterable[str] = ()) -> Mapping[str, int]:
+def count_deletions_by_namespace(changes: Iterable[KeyVersion], *, prefixes: Iterable[str] = ()) -> Mapping[str, int]:
     """Count the deleted objects per namespace, ignoring resource types that controllers routinely delete.
 
     `changes` must be ordered newest first. `prefixes` are the key prefixes of the known Kubernetes clusters.
     """
-    clusters = keys_of_each(prefixes) or (ANY_PREFIX,)
+    clusters = partition_keyspace(prefixes) or (ANY_PREFIX,)
     lost: Counter[str] = Counter()
     visited_keys = set()
     for change in changes:
@@ -190,14 +192,18 @@ def lost_by_namespace(changes: Iterable[KeyVersion], *, prefixes: Iterable[str] 
         if change.value is not None:
             continue
         parsed_key = next(
-            (parsed_key for keys in clusters if (parsed_key := keys.place_of(change.key)) is not None), None
+            (parsed_key for keys in clusters if (parsed_key := keys.parse_key(change.key)) is not None), None
         )
-        if parsed_key is not None and len(parsed_key.rest) > 1 and parsed_key.own_resource not in _MADE_AGAIN:
+        if (
+            parsed_key is not None
+            and len(parsed_key.rest) > 1
+            and parsed_key.built_in_resource not in _CONTROLLER_MANAGED_RESOURCES
+        ):
             lost[parsed_key.rest[0]] += 1
     return lost
 
 
-def hit_hardest(lost: Mapping[str, int]) -> tuple[str, ...]:
+def rank_affected_namespaces(lost: Mapping[str, int]) -> tuple[str, ...]:
     """Return the namespaces that lost the most objects, in descending order, omitting comparatively small losses."""
     namespaced = {name: count for name, count in lost.items() if name}
     threshold = _NOTABLE_SHARE * max(namespaced.values(), default=0)
@@ -214,10 +220,10 @@ class SnapshotObjects:
 
     snapshot_id: str
     taken_at: datetime
-    counts: Counts | None
+    counts: ObjectCounts | None
     since: datetime | None = None
-    vanished: tuple[Vanished, ...] = ()
-    hit_hardest: tuple[str, ...] = ()
+    vanished: tuple[NamespaceLoss, ...] = ()
+    most_affected_namespaces: tuple[str, ...] = ()
     usage: UsageTable | None = None
     """The breakdown of database usage, including names that the manifest may omit."""
 
@@ -235,8 +241,10 @@ class SnapshotObjects:
         """Return a copy that includes the losses since `earlier`, or `self` if either snapshot has no counts."""
         if self.counts is None or earlier is None or earlier.counts is None:
             return self
-        rows = vanished(earlier.counts, self.counts)
+        rows = find_namespace_losses(earlier.counts, self.counts)
         lost: Counter[str] = Counter()
         for row in rows:  # several clusters may have a namespace with the same name
-            lost[row.namespace] += row.lost
-        return replace(self, since=earlier.taken_at, vanished=rows, hit_hardest=hit_hardest(lost))
+            lost[row.namespace] += row.lost_count
+        return replace(
+            self, since=earlier.taken_at, vanished=rows, most_affected_namespaces=rank_affected_namespaces(lost)
+        )

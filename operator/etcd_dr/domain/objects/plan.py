@@ -8,17 +8,17 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
 
-from etcd_dr.domain.objects.body import Step
-from etcd_dr.domain.objects.holds import led_to
+from etcd_dr.domain.objects.blockers import add_kubectl_options
+from etcd_dr.domain.objects.body import ObjectField
 from etcd_dr.domain.objects.readable import FieldChange
-from etcd_dr.domain.objects.rules import Word, claim_names, is_adopted, stage_of
-from etcd_dr.domain.objects.stored import SPEC, Identity, StoredObject
+from etcd_dr.domain.objects.rules import RestoreApproval, creation_stage, is_adopted, stateful_set_pvc_names
+from etcd_dr.domain.objects.stored import SPEC, ObjectIdentity, StoredObject
 from etcd_dr.errors import Busy, ProofFailed
 
-_PRIORITY_CLASS = Step(24, "priorityClassName")
+_PRIORITY_CLASS = ObjectField(24, "priorityClassName")
 
 
-def without_request(text: str) -> str:
+def strip_request_prefix(text: str) -> str:
     """Remove the HTTP method and path from an API error message."""
     return re.sub(r"\b(GET|POST|PUT|PATCH|DELETE) /\S+: ", "", text)
 
@@ -27,7 +27,7 @@ class ObjectAction(StrEnum):
     """The action planned for an object. Only `CREATE` and `OVERWRITE` modify the cluster."""
 
     CREATE = "create"
-    PUT_BACK = "put-back"
+    OVERWRITE = "put-back"
     EQUAL = "equal"
     CHANGED = "changed"
     SKIP = "skip"
@@ -36,26 +36,26 @@ class ObjectAction(StrEnum):
 
     @property
     def writes(self) -> bool:
-        return self in (ObjectAction.CREATE, ObjectAction.PUT_BACK)
+        return self in (ObjectAction.CREATE, ObjectAction.OVERWRITE)
 
 
 @dataclass(frozen=True)
-class Planned:
+class PlannedObject:
     """One object in a restore plan.
 
     `stored` is sent to the API server after its owner references are adjusted. `required_approval` is the `--allow`
     value that the user must specify first, if any.
     """
 
-    found: StoredObject
+    stored: StoredObject
     action: ObjectAction
     reason: str = ""
-    needs: Word | None = None
-    replaces: str = ""
+    required_approval: RestoreApproval | None = None
+    replaced_uid: str = ""
     """The UID of the live object that the user agreed to delete first, or an empty string."""
     only_binds: bool = False
     """Whether to leave the existing PVC unchanged and only bind its volume to it."""
-    is_in_the_way: bool = False
+    is_awaiting_deletion: bool = False
     """Whether an object with the same name is still terminating."""
     keeps_replicas: bool = False
     """Whether to keep the live replica count because an autoscaler controls it."""
@@ -64,31 +64,31 @@ class Planned:
 
     The restore overwrites a newer version only if the differences still match those shown to the user.
     """
-    shown: tuple[FieldChange, ...] = ()
+    differences: tuple[FieldChange, ...] = ()
     """All differences between the stored and the live object. `reason` summarizes only the first few."""
-    takes_new_addresses: bool = False
+    allows_new_addresses: bool = False
     """Whether the user allowed a Service to get new addresses if the API server rejects the original ones."""
-    is_asked_for: bool = False
+    is_overwrite_requested: bool = False
     """Whether the user asked to overwrite the live object with its stored state."""
-    way_on: str = ""
+    next_step: str = ""
     """A hint for a problem that no `--allow` value resolves, such as a PVC that was recreated on an empty volume."""
-    is_another: bool = False
+    is_recreated: bool = False
     """Whether the live object has a different UID, which means that the original and its contents were deleted."""
 
     @property
-    def identity(self) -> Identity:
-        return self.found.identity
+    def identity(self) -> ObjectIdentity:
+        return self.stored.identity
 
     @property
-    def is_left_out(self) -> bool:
+    def needs_user_action(self) -> bool:
         """Whether restoring this object requires an approval or a manual step from the user."""
-        needs_attention = self.is_asked_for or bool(self.way_on)
+        needs_attention = self.is_overwrite_requested or bool(self.next_step)
         return self.action in (ObjectAction.ASK, ObjectAction.REFUSED) or (
             self.action is ObjectAction.CHANGED and needs_attention
         )
 
 
-class Outcome(StrEnum):
+class ObjectOutcome(StrEnum):
     """The result of restoring one object.
 
     - `PENDING`: The API server could not accept the object yet.
@@ -97,51 +97,51 @@ class Outcome(StrEnum):
     """
 
     CREATED = "created"
-    PUT_BACK = "put-back"
+    OVERWRITTEN = "put-back"
     EXISTS = "exists"
-    WAITS = "waits"
+    PENDING = "waits"
     FAILED = "failed"
-    GONE_AGAIN = "gone-again"
+    DELETED_AGAIN = "gone-again"
     CHANGED_SINCE = "changed-since"
 
     @property
     def is_done(self) -> bool:
-        return self in (Outcome.CREATED, Outcome.PUT_BACK, Outcome.EXISTS)
+        return self in (ObjectOutcome.CREATED, ObjectOutcome.OVERWRITTEN, ObjectOutcome.EXISTS)
 
 
 @dataclass(frozen=True)
-class Restored:
+class ObjectRestoreResult:
     """The outcome of a planned object restore. `uid` is the object's new UID."""
 
-    planned: Planned
-    outcome: Outcome
+    planned: PlannedObject
+    outcome: ObjectOutcome
     detail: str = ""
     uid: str = ""
-    needs: Word | None = None
-    way_on: str = ""
+    required_approval: RestoreApproval | None = None
+    next_step: str = ""
     """A hint for unblocking the object. Several objects may share the same hint."""
     is_unbound: bool = False
     """The PVC exists, but the user has no permission to bind its volume. This does not affect the exit status."""
 
-    def gone_again(self, detail: str) -> Restored:
-        return replace(self, outcome=Outcome.GONE_AGAIN, detail=detail)
+    def as_deleted_again(self, detail: str) -> ObjectRestoreResult:
+        return replace(self, outcome=ObjectOutcome.DELETED_AGAIN, detail=detail)
 
 
-def needed(obj: StoredObject) -> tuple[Identity, ...]:
+def prerequisites_of(obj: StoredObject) -> tuple[ObjectIdentity, ...]:
     """Return the object's prerequisites: its namespace and CRD, a pod's PriorityClass, and a StatefulSet's PVCs.
 
     A prerequisite that does not apply is still returned, but its name matches no object.
     """
-    priority = obj.body.text(SPEC, _PRIORITY_CLASS) if obj.own_kind == "Pod" else ""
+    priority = obj.body.text(SPEC, _PRIORITY_CLASS) if obj.builtin_kind == "Pod" else ""
     return (
-        Identity("", "Namespace", "", obj.namespace),
-        Identity("scheduling.k8s.io", "PriorityClass", "", priority),
-        Identity("apiextensions.k8s.io", "CustomResourceDefinition", "", f"{obj.resource}.{obj.group}"),
-        *(Identity("", "PersistentVolumeClaim", obj.namespace, name) for name in claim_names(obj)),
+        ObjectIdentity("", "Namespace", "", obj.namespace),
+        ObjectIdentity("scheduling.k8s.io", "PriorityClass", "", priority),
+        ObjectIdentity("apiextensions.k8s.io", "CustomResourceDefinition", "", f"{obj.resource}.{obj.group}"),
+        *(ObjectIdentity("", "PersistentVolumeClaim", obj.namespace, name) for name in stateful_set_pvc_names(obj)),
     )
 
 
-def owners(obj: StoredObject) -> Iterator[Identity]:
+def owner_identities(obj: StoredObject) -> Iterator[ObjectIdentity]:
     """Yield the owners that must be created before the object.
 
     An owner reference has no namespace, so both the namespaced and the cluster-scoped identity are yielded.
@@ -149,21 +149,21 @@ def owners(obj: StoredObject) -> Iterator[Identity]:
     if is_adopted(obj):
         return
     for owner in obj.owners:
-        yield from (Identity(owner.group, owner.kind, namespace, owner.name) for namespace in {obj.namespace, ""})
+        yield from (ObjectIdentity(owner.group, owner.kind, namespace, owner.name) for namespace in {obj.namespace, ""})
 
 
-def waves(plan: Iterable[Planned]) -> list[list[Planned]]:
+def split_into_waves(plan: Iterable[PlannedObject]) -> list[list[PlannedObject]]:
     """Split a plan into waves, so that each object depends only on objects in earlier waves.
 
     `plan` must be ordered by `sort_for_creation`, which also breaks ownership cycles.
     """
-    positions: dict[Identity, tuple[int, int]] = {}
-    adopted: defaultdict[str, list[Identity]] = defaultdict(list)
-    by_position: defaultdict[tuple[int, int], list[Planned]] = defaultdict(list)
+    positions: dict[ObjectIdentity, tuple[int, int]] = {}
+    adopted: defaultdict[str, list[ObjectIdentity]] = defaultdict(list)
+    by_position: defaultdict[tuple[int, int], list[PlannedObject]] = defaultdict(list)
     for planned in plan:
-        obj = planned.found
-        position = (stage_of(obj), 0)
-        for dependency in (*needed(obj), *owners(obj), *adopted[obj.uid]):
+        obj = planned.stored
+        position = (creation_stage(obj), 0)
+        for dependency in (*prerequisites_of(obj), *owner_identities(obj), *adopted[obj.uid]):
             if dependency in positions:
                 stage, depth = positions[dependency]
                 position = max(position, (stage, depth + 1))
@@ -189,42 +189,44 @@ class DryRunResult:
 
 
 @dataclass(frozen=True, slots=True)
-class Account:
+class ObjectRestoreReport:
     """The plan and results of an object restore.
 
     `missing_contents` maps the KIND/NAME of a namespace or CRD to its objects that were not selected and remain
     missing. `repeated_flags` holds the source and credential options to include in suggested commands.
     """
 
-    place: str
-    plan: Sequence[Planned]
-    results: Sequence[Restored] = ()
-    kept_away: Mapping[str, Sequence[StoredObject]] = field(default_factory=dict)
-    tried: Mapping[Identity, DryRunResult] = field(default_factory=dict)
-    again: str = ""
-    unmet: Mapping[str, str] = field(default_factory=dict)
+    source_label: str
+    plan: Sequence[PlannedObject]
+    results: Sequence[ObjectRestoreResult] = ()
+    missing_contents: Mapping[str, Sequence[StoredObject]] = field(default_factory=dict)
+    dry_run_results: Mapping[ObjectIdentity, DryRunResult] = field(default_factory=dict)
+    repeated_flags: str = ""
+    not_found: Mapping[str, str] = field(default_factory=dict)
     """Maps each KIND/NAME that was not found to command arguments that search older data, or to an empty string."""
 
-    def led_to(self, options: str) -> Account:
+    def with_kubectl_options(self, options: str) -> ObjectRestoreReport:
         """Return a copy whose hints include the kubectl options for the target API server."""
 
-        def update_planned(item: Planned) -> Planned:
-            return replace(item, way_on=led_to(options, item.way_on))
+        def update_planned(item: PlannedObject) -> PlannedObject:
+            return replace(item, next_step=add_kubectl_options(options, item.next_step))
 
-        def update_result(result: Restored) -> Restored:
-            return replace(result, planned=update_planned(result.planned), way_on=led_to(options, result.way_on))
+        def update_result(result: ObjectRestoreResult) -> ObjectRestoreResult:
+            return replace(
+                result, planned=update_planned(result.planned), next_step=add_kubectl_options(options, result.next_step)
+            )
 
         return replace(
             self, plan=tuple(map(update_planned, self.plan)), results=tuple(map(update_result, self.results))
         )
 
     @property
-    def left_out(self) -> list[Planned]:
-        return [planned for planned in self.plan if planned.is_left_out or planned.identity in self._refused]
+    def blocked(self) -> list[PlannedObject]:
+        return [planned for planned in self.plan if planned.needs_user_action or planned.identity in self._rejected]
 
     @property
-    def _refused(self) -> set[Identity]:
-        return {name for name, result in self.tried.items() if result.is_rejected}
+    def _rejected(self) -> set[ObjectIdentity]:
+        return {name for name, result in self.dry_run_results.items() if result.is_rejected}
 
     @property
     def exit_status(self) -> int:
@@ -236,9 +238,11 @@ class Account:
         outcomes = {result.outcome for result in self.results}
         # A completed object can still need attention, for example a PVC that was recreated on an empty volume.
         needs_attention = any(
-            result.way_on and result.outcome.is_done and not result.is_unbound for result in self.results
+            result.next_step and result.outcome.is_done and not result.is_unbound for result in self.results
         )
-        has_failed = not outcomes.isdisjoint((Outcome.FAILED, Outcome.GONE_AGAIN, Outcome.CHANGED_SINCE))
-        if self.left_out or self._refused or self.kept_away or self.unmet or needs_attention or has_failed:
+        has_failed = not outcomes.isdisjoint(
+            (ObjectOutcome.FAILED, ObjectOutcome.DELETED_AGAIN, ObjectOutcome.CHANGED_SINCE)
+        )
+        if self.blocked or self._rejected or self.missing_contents or self.not_found or needs_attention or has_failed:
             return ProofFailed.exit_status
-        return Busy.exit_status if Outcome.WAITS in outcomes else 0
+        return Busy.exit_status if ObjectOutcome.PENDING in outcomes else 0

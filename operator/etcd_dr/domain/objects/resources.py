@@ -21,21 +21,21 @@ from dataclasses import dataclass, field
 from typing import Any
 from urllib.parse import quote
 
-from etcd_dr.domain.object_keys import is_own_group
-from etcd_dr.domain.objects.body import Body, Step
+from etcd_dr.domain.object_keys import is_built_in_group
+from etcd_dr.domain.objects.body import ObjectBody, ObjectField
 from etcd_dr.domain.objects.stored import SPEC, StoredObject
-from etcd_dr.domain.protobuf import Malformed, encoded_field, fields, rewritten
+from etcd_dr.domain.protobuf import MalformedProtobuf, encode_field, iter_fields, rewrite_fields
 
-_MOVED = {
+_MOVED_KINDS = {
     "extensions": {
         **dict.fromkeys(("DaemonSet", "Deployment", "ReplicaSet"), "apps"),
         **dict.fromkeys(("Ingress", "NetworkPolicy"), "networking.k8s.io"),
     }
 }
-_TAKEN_IN = {"CustomResourceDefinition": "v1"}
+_PREFERRED_VERSIONS = {"CustomResourceDefinition": "v1"}
 """Versions to prefer over the storage version. Kubernetes 1.16 to 1.21 serve v1beta1, but it rejects some v1 CRDs."""
-_PER_VERSION = ("subresources", "additionalPrinterColumns")
-_STRANGE = frozenset(
+_PER_VERSION_FIELDS = ("subresources", "additionalPrinterColumns")
+_INCOMPATIBLE_VERSIONS = frozenset(
     (
         *(("autoscaling", version) for version in ("v1", "v2beta1")),
         ("coordination.k8s.io", "v1alpha1"),
@@ -47,7 +47,7 @@ _STRANGE = frozenset(
     )
 )
 """API versions whose protobuf field numbers or types differ from all other versions of their group."""
-_STRANGE_KINDS = frozenset(
+_INCOMPATIBLE_KINDS = frozenset(
     (
         *(("certificates.k8s.io", version, "PodCertificateRequest") for version in ("v1alpha1", "v1beta1")),
         *(("scheduling.k8s.io", f"v1alpha{number}", kind) for number in (1, 2) for kind in ("Workload", "PodGroup")),
@@ -55,10 +55,10 @@ _STRANGE_KINDS = frozenset(
 )
 """Individual kinds with an incompatible protobuf layout in an otherwise compatible API version."""
 # Protobuf paths to the Ingress backends: `spec.backend` and `spec.rules.ingressRuleValue.http.paths.backend`.
-_BACKENDS = ((SPEC.number, 1), (SPEC.number, 3, 2, 1, 1, 2))
-_DEVICES_MOVED = {("resource.k8s.io", "v1beta1", version) for version in ("v1beta2", "v1")}
+_BACKEND_PATHS = ((SPEC.number, 1), (SPEC.number, 3, 2, 1, 1, 2))
+_DEVICE_CONVERSIONS = {("resource.k8s.io", "v1beta1", version) for version in ("v1beta2", "v1")}
 # Protobuf paths to the device requests: `spec.devices.requests`, or `spec.spec.devices.requests` in a template.
-_REQUESTS = {"ResourceClaim": (SPEC.number, 1, 1), "ResourceClaimTemplate": (SPEC.number, 2, 1, 1)}
+_REQUEST_PATHS = {"ResourceClaim": (SPEC.number, 1, 1), "ResourceClaimTemplate": (SPEC.number, 2, 1, 1)}
 _SLICE_NODE = 3
 _SLICE_ALL_NODES = 5
 _SLICE_DEVICES = 6
@@ -69,7 +69,7 @@ _DEVICE = {**{number: number + 1 for number in range(1, 13)}, 14: 14}
 
 
 @dataclass(frozen=True, slots=True)
-class Resource:
+class ApiResource:
     """One version of a resource type that the API server serves."""
 
     group: str
@@ -89,9 +89,9 @@ class Resource:
         """The unambiguous resource name for kubectl, such as `deployments.apps`."""
         return f"{self.plural}.{self.group}" if self.group else self.plural
 
-    def holding(self, content: Any) -> StoredObject:
+    def wrap(self, content: Any) -> StoredObject:
         """Wrap a JSON document or protobuf message as an object of this resource type."""
-        return StoredObject(self.api_version, self.kind, self.plural, Body(content))
+        return StoredObject(self.api_version, self.kind, self.plural, ObjectBody(content))
 
     def path(self, namespace: str = "", name: str = "") -> str:
         """Return the URL path of the collection, or of a single object if `name` is given."""
@@ -102,84 +102,84 @@ class Resource:
 
 
 @dataclass(frozen=True, slots=True)
-class Resources:
+class ApiResources:
     """All resource types that an API server serves, with each group's preferred version first."""
 
-    all: tuple[Resource, ...]
-    _by_kind: dict[tuple[str, str], list[Resource]] = field(default_factory=dict, repr=False, compare=False)
+    all: tuple[ApiResource, ...]
+    _by_kind: dict[tuple[str, str], list[ApiResource]] = field(default_factory=dict, repr=False, compare=False)
 
     def __post_init__(self) -> None:
         for resource in self.all:
             self._by_kind.setdefault((resource.group, resource.kind), []).append(resource)
 
-    def of_kind(self, group: str, kind: str, *, version: str = "") -> Resource | None:
+    def for_kind(self, group: str, kind: str, *, version: str = "") -> ApiResource | None:
         """Return the resource for a kind, preferring `version`, or None if the kind is not served."""
-        group = _MOVED.get(group, {}).get(kind, group)
+        group = _MOVED_KINDS.get(group, {}).get(kind, group)
         served = self._by_kind.get((group, kind), [])
         return next((resource for resource in served if resource.version == version), served[0] if served else None)
 
-    def of(self, found: StoredObject) -> Resource | None:
+    def for_object(self, obj: StoredObject) -> ApiResource | None:
         """Return the resource to restore an object through, or None if its kind is not served."""
-        if found.encrypted:
+        if obj.encrypted:
             # Only the key is readable. It contains the plural name, but omits built-in groups.
             for resource in self.all:
-                if resource.plural != found.resource:
+                if resource.plural != obj.resource:
                     continue
-                if resource.group == found.group or (not found.group and is_own_group(resource.group)):
+                if resource.group == obj.group or (not obj.group and is_built_in_group(resource.group)):
                     return resource
             return None
-        version = _TAKEN_IN.get(found.own_kind) or found.api_version.rpartition("/")[2]
-        return self.of_kind(found.group, found.kind, version=version)
+        version = _PREFERRED_VERSIONS.get(obj.builtin_kind) or obj.api_version.rpartition("/")[2]
+        return self.for_kind(obj.group, obj.kind, version=version)
 
-    def listable(self) -> Iterable[Resource]:
+    def listable(self) -> Iterable[ApiResource]:
         """Yield the preferred version of each namespaced resource that supports list and create.
 
         A kind that has moved between API groups is yielded only in its newest served group.
         """
         for (group, kind), served in self._by_kind.items():
-            if kind in _MOVED.get(group, {}) and self.of_kind(group, kind) is not None:
+            if kind in _MOVED_KINDS.get(group, {}) and self.for_kind(group, kind) is not None:
                 continue
             if served[0].is_namespaced and {"list", "create"} <= served[0].verbs:
                 yield served[0]
 
 
-def as_served(obj: StoredObject, resource: Resource) -> StoredObject | None:
+def convert_to_served_version(obj: StoredObject, resource: ApiResource) -> StoredObject | None:
     """Convert an object to the API version of `resource`, or return None if the conversion is not supported."""
     version = obj.api_version.rpartition("/")[2]
-    if obj.own_kind == "CustomResourceDefinition" and obj.body.is_json:
-        return obj.with_body(Body(definition_v1(obj.body.content))) if resource.version == "v1" else obj
+    if obj.builtin_kind == "CustomResourceDefinition" and obj.body.is_json:
+        return obj.with_body(ObjectBody(convert_crd_to_v1(obj.body.content))) if resource.version == "v1" else obj
     if version == resource.version:
         return obj
-    needs_device_conversion = (obj.group, version, resource.version) in _DEVICES_MOVED
+    needs_device_conversion = (obj.group, version, resource.version) in _DEVICE_CONVERSIONS
     group_versions = [(obj.group, candidate) for candidate in (version, resource.version)]
     if not needs_device_conversion and any(
-        name in _STRANGE or (*name, obj.kind) in _STRANGE_KINDS for name in group_versions
+        name in _INCOMPATIBLE_VERSIONS or (*name, obj.kind) in _INCOMPATIBLE_KINDS for name in group_versions
     ):
         return None
     if obj.body.is_json:
         return obj
     body = obj.body
     if needs_device_conversion:
-        body = _devices_v1(obj.own_kind, body)
-    elif resource.version == "v1" and obj.own_kind == "Ingress":
-        for path in _BACKENDS:
-            body = Body(
-                rewritten(
+        body = _devices_v1(obj.builtin_kind, body)
+    elif resource.version == "v1" and obj.builtin_kind == "Ingress":
+        for path in _BACKEND_PATHS:
+            body = ObjectBody(
+                rewrite_fields(
                     body.content, path, lambda backend: _backend_v1(backend) if isinstance(backend, bytes) else backend
                 )
             )
-    elif (resource.version, obj.own_kind, version) == ("v1", "PodDisruptionBudget", "v1beta1"):
-        body = body.without(SPEC, Step(2, "selector"), which=lambda selector: not selector.content)
+    elif (resource.version, obj.builtin_kind, version) == ("v1", "PodDisruptionBudget", "v1beta1"):
+        body = body.without(SPEC, ObjectField(2, "selector"), predicate=lambda selector: not selector.content)
     return obj.with_body(body)
 
 
-def definition_v1(document: dict[str, Any]) -> dict[str, Any]:
+def convert_crd_to_v1(document: dict[str, Any]) -> dict[str, Any]:
     """Convert a CRD to `apiextensions.k8s.io/v1`."""
     if document.get("apiVersion") == "apiextensions.k8s.io/v1":
         return document
     spec = dict(document.get("spec") or {})
     schema = spec.pop("validation", None)
-    shared = {name: spec.pop(name) for name in _PER_VERSION if name in spec}
+    shared = {name: spec.pop(name) for name in _PER_VERSION_FIELDS if name in spec}
     keeps_unknown = spec.pop("preserveUnknownFields", True)
     single_version = spec.pop("version", None)
     versions = spec.get("versions") or [{"name": single_version, "served": True, "storage": True}]
@@ -222,57 +222,61 @@ def _backend_v1(raw: bytes) -> bytes:
 
     `serviceName` (field 1) and `servicePort` (2) become `service` (4). `resource` (3) is unchanged.
     """
-    backend = dict(fields(raw))
+    backend = dict(iter_fields(raw))
     name = backend.get(1)
     port = backend.get(2)
     resource = backend.get(3)
-    encoded_resource = encoded_field(3, resource) if resource is not None else b""
+    encoded_resource = encode_field(3, resource) if resource is not None else b""
     if not isinstance(name, bytes) or not name:
         return encoded_resource or raw
     # IntOrString has the fields type (1), intVal (2) and strVal (3), and type 1 means string. ServiceBackendPort has
     # name (1) and number (2).
-    port_fields = dict(fields(port)) if isinstance(port, bytes) else {}
+    port_fields = dict(iter_fields(port)) if isinstance(port, bytes) else {}
     is_text = port_fields.get(1) == 1
-    encoded_port = encoded_field(1, port_fields.get(3, b"")) if is_text else encoded_field(2, port_fields.get(2, 0))
-    return encoded_field(4, encoded_field(1, name) + encoded_field(2, encoded_port)) + encoded_resource
+    encoded_port = encode_field(1, port_fields.get(3, b"")) if is_text else encode_field(2, port_fields.get(2, 0))
+    return encode_field(4, encode_field(1, name) + encode_field(2, encoded_port)) + encoded_resource
 
 
-def _devices_v1(kind: str, body: Body) -> Body:
+def _devices_v1(kind: str, body: ObjectBody) -> ObjectBody:
     """Convert a resource.k8s.io object to v1 by nesting requests under `exactly` and inlining each device's `basic`."""
-    if kind in _REQUESTS:
-        return Body(rewritten(body.content, _REQUESTS[kind], lambda request: _request_v1(_message(request))))
+    if kind in _REQUEST_PATHS:
+        return ObjectBody(
+            rewrite_fields(body.content, _REQUEST_PATHS[kind], lambda request: _request_v1(_require_message(request)))
+        )
     if kind != "ResourceSlice":
         return body
     # v1beta1 always writes `nodeName` and `allNodes`. Drop empty values, because v1 allows only one to be present.
     for number in (_SLICE_NODE, _SLICE_ALL_NODES):
-        body = Body(rewritten(body.content, (SPEC.number, number), lambda value: value or None))
-    return Body(rewritten(body.content, (SPEC.number, _SLICE_DEVICES), lambda device: _device_v1(_message(device))))
+        body = ObjectBody(rewrite_fields(body.content, (SPEC.number, number), lambda value: value or None))
+    return ObjectBody(
+        rewrite_fields(body.content, (SPEC.number, _SLICE_DEVICES), lambda device: _device_v1(_require_message(device)))
+    )
 
 
 def _request_v1(raw: bytes) -> bytes:
-    request_fields = list(fields(raw))
-    name = b"".join(encoded_field(1, value) for number, value in request_fields if number == 1)
+    request_fields = list(iter_fields(raw))
+    name = b"".join(encode_field(1, value) for number, value in request_fields if number == 1)
     choices = [
-        encoded_field(3, _renumbered(_message(value), _FIRST_AVAILABLE))
+        encode_field(3, _renumber_fields(_require_message(value), _FIRST_AVAILABLE))
         for number, value in request_fields
         if number == 7
     ]
-    return name + (b"".join(choices) or encoded_field(2, _renumbered(raw, _EXACTLY)))
+    return name + (b"".join(choices) or encode_field(2, _renumber_fields(raw, _EXACTLY)))
 
 
 def _device_v1(raw: bytes) -> bytes:
     return b"".join(
-        encoded_field(1, value) if number == 1 else _renumbered(_message(value), _DEVICE)
-        for number, value in fields(raw)
+        encode_field(1, value) if number == 1 else _renumber_fields(_require_message(value), _DEVICE)
+        for number, value in iter_fields(raw)
     )
 
 
-def _message(value: int | bytes) -> bytes:
+def _require_message(value: int | bytes) -> bytes:
     if isinstance(value, int):
-        raise Malformed("expected a protobuf message, but found a number")
+        raise MalformedProtobuf("expected a protobuf message, but found a number")
     return value
 
 
-def _renumbered(raw: bytes, numbers: Mapping[int, int]) -> bytes:
+def _renumber_fields(raw: bytes, numbers: Mapping[int, int]) -> bytes:
     """Renumber the fields of a protobuf message, dropping any field that is not in `numbers`."""
-    return b"".join(encoded_field(numbers[number], value) for number, value in fields(raw) if number in numbers)
+    return b"".join(encode_field(numbers[number], value) for number, value in iter_fields(raw) if number in numbers)

@@ -10,17 +10,17 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable
 from enum import StrEnum
 
-from etcd_dr.domain.objects.body import Step
-from etcd_dr.domain.objects.stored import FINALIZERS, METADATA, NAME, SPEC, STATUS, Identity, StoredObject
+from etcd_dr.domain.objects.body import ObjectField
+from etcd_dr.domain.objects.stored import FINALIZERS, METADATA, NAME, SPEC, STATUS, ObjectIdentity, StoredObject
 
 TOKEN_TYPE = "kubernetes.io/service-account-token"  # noqa: S105 - a Secret type, not a secret
 _TOKEN_ACCOUNT = "kubernetes.io/service-account.name"  # noqa: S105 - an annotation name, not a secret
 _MIRROR = "kubernetes.io/config.mirror"
 JOB_LABELS = ("controller-uid", "batch.kubernetes.io/controller-uid")
 """Labels that contain a Job's UID in some Kubernetes releases, and therefore change when the Job is recreated."""
-PHASE = Step(1, "phase")
-SECRET_TYPE = Step(3, "type")
-SELECTOR = Step(2, "selector")
+PHASE = ObjectField(1, "phase")
+SECRET_TYPE = ObjectField(3, "type")
+SELECTOR = ObjectField(2, "selector")
 
 _CONTROLLERS = frozenset(
     {
@@ -34,7 +34,7 @@ _CONTROLLERS = frozenset(
 
 Custom resources are excluded because operators store generated passwords in their owned objects.
 """
-_NEVER = {
+_NEVER_RESTORED = {
     "events": "events are not restored",
     "leases": "recreated by the lease holder",
     "ipaddresses": "created automatically with its Service",
@@ -44,9 +44,9 @@ _NEVER = {
     "apiservices": "recreated by the API server or by the component that provides the API",
     "endpointslices": "recreated by its controller",
 }
-_WITH_NAMESPACE = ("kube-root-ca.crt", "openshift-service-ca.crt")
-_MOST_PODS = 1000
-_ORDER = (
+_AUTOMATIC_CONFIG_MAPS = ("kube-root-ca.crt", "openshift-service-ca.crt")
+_MAX_PODS = 1000
+_CREATION_ORDER = (
     ("namespaces",),
     ("customresourcedefinitions",),
     ("serviceaccounts",),
@@ -67,11 +67,11 @@ _ORDER = (
 ReplicaSets precede Deployments, which adopt existing ReplicaSets and otherwise create new ones. Quotas and webhooks
 come last. A quota could reject previously admitted objects, and a webhook could block its own backend.
 """
-_STAGE = {resource: stage for stage, resources in enumerate(_ORDER) for resource in resources}
-_ELSE = _ORDER.index(())
+_STAGE_BY_RESOURCE = {resource: stage for stage, resources in enumerate(_CREATION_ORDER) for resource in resources}
+_DEFAULT_STAGE = _CREATION_ORDER.index(())
 
 
-class Word(StrEnum):
+class RestoreApproval(StrEnum):
     """An action that requires the user's approval. The values are the arguments of `--allow`."""
 
     RUN_AGAIN = "run-again"
@@ -80,26 +80,26 @@ class Word(StrEnum):
     REPLACE = "replace"
 
 
-def made_again(obj: StoredObject, *, has_selector: Callable[[str, str], bool]) -> str:
+def reason_to_skip(obj: StoredObject, *, has_selector: Callable[[str, str], bool]) -> str:
     """Return a message that explains why the object is skipped, or an empty string if it should be restored.
 
     `has_selector(namespace, name)` must return whether that Service has a pod selector.
     """
-    if obj.own_resource in _NEVER and not (obj.own_resource == "endpointslices" and not obj.owners):
-        return _NEVER[obj.own_resource]
+    if obj.builtin_resource in _NEVER_RESTORED and not (obj.builtin_resource == "endpointslices" and not obj.owners):
+        return _NEVER_RESTORED[obj.builtin_resource]
     controller = obj.controller
-    kind = obj.own_kind
+    kind = obj.builtin_kind
     if controller is not None and (controller.group, controller.kind) in _CONTROLLERS and not is_adopted(obj):
         return f"recreated by its {controller.kind}"
     cases = (
         (kind == "Pod" and _MIRROR in obj.annotations, "static pod, recreated by the kubelet"),
         (kind == "Pod" and obj.body.text(STATUS, PHASE) in ("Succeeded", "Failed"), "the pod had already finished"),
         (
-            kind == "ConfigMap" and obj.name in _WITH_NAMESPACE,
+            kind == "ConfigMap" and obj.name in _AUTOMATIC_CONFIG_MAPS,
             "created automatically with its namespace",
         ),
         (
-            kind == "Secret" and _is_old_token(obj),
+            kind == "Secret" and _is_legacy_token(obj),
             "the token's service account was deleted; a new service account gets a new token",
         ),
         (kind == "Endpoints" and has_selector(obj.namespace, obj.name), "recreated from its Service"),
@@ -107,14 +107,14 @@ def made_again(obj: StoredObject, *, has_selector: Callable[[str, str], bool]) -
     return next((reason for applies, reason in cases if applies), "")
 
 
-def _is_old_token(obj: StoredObject) -> bool:
+def _is_legacy_token(obj: StoredObject) -> bool:
     """Return whether a Secret is a service account token that Kubernetes generated automatically before 1.24."""
     account = re.escape(obj.annotations.get(_TOKEN_ACCOUNT, ""))
     secret_type = obj.body.text(SECRET_TYPE) or TOKEN_TYPE  # metadata-only listings omit the type
     return bool(account and secret_type == TOKEN_TYPE and re.fullmatch(rf"{account}-token-[a-z0-9]{{5}}", obj.name))
 
 
-def holding_finalizers(obj: StoredObject) -> tuple[str, ...]:
+def third_party_finalizers(obj: StoredObject) -> tuple[str, ...]:
     """Return the third-party finalizers that could block a later deletion of the object."""
     finalizers = obj.body.texts(METADATA, FINALIZERS)
     return tuple(
@@ -122,21 +122,21 @@ def holding_finalizers(obj: StoredObject) -> tuple[str, ...]:
     )
 
 
-def stage_of(obj: StoredObject) -> int:
+def creation_stage(obj: StoredObject) -> int:
     """Return the earliest stage in which the object can be created. Its dependencies may delay it further."""
-    return _STAGE.get(obj.own_resource, _ELSE)
+    return _STAGE_BY_RESOURCE.get(obj.builtin_resource, _DEFAULT_STAGE)
 
 
-def in_order(objects: Iterable[StoredObject]) -> list[StoredObject]:
+def sort_for_creation(objects: Iterable[StoredObject]) -> list[StoredObject]:
     """Sort objects by creation stage, with owners before their dependents and after the objects that they adopt."""
-    staged = sorted(objects, key=lambda item: (stage_of(item), item.identity))
+    staged = sorted(objects, key=lambda item: (creation_stage(item), item.identity))
     by_uid = {item.uid: item for item in staged if item.uid}
     adopted: defaultdict[str, list[StoredObject]] = defaultdict(list)  # keyed by the adopting owner's UID
     for item in staged:
         if is_adopted(item):
             for owner in item.owners:
                 adopted[owner.uid].append(item)
-    ordered: dict[Identity, StoredObject] = {}
+    ordered: dict[ObjectIdentity, StoredObject] = {}
 
     def visit(obj: StoredObject, *visiting: str) -> None:
         """Add an object after its dependencies. `visiting` holds the UIDs on the current path, to break cycles."""
@@ -158,18 +158,18 @@ def is_adopted(obj: StoredObject) -> bool:
     A StatefulSet or database operator adopts existing unowned PVCs, and would otherwise create new ones with empty
     volumes. Other backup tools restore PVCs the same way.
     """
-    if obj.own_kind == "PersistentVolumeClaim":
+    if obj.builtin_kind == "PersistentVolumeClaim":
         return any(owner.kind != "Pod" for owner in obj.owners)
-    return obj.own_kind == "ReplicaSet" and any(owner.kind == "Deployment" for owner in obj.owners)
+    return obj.builtin_kind == "ReplicaSet" and any(owner.kind == "Deployment" for owner in obj.owners)
 
 
-def claim_names(obj: StoredObject) -> tuple[str, ...]:
+def stateful_set_pvc_names(obj: StoredObject) -> tuple[str, ...]:
     """Return the names of a StatefulSet's PVCs, one per replica and volume claim template."""
-    if obj.own_kind != "StatefulSet":
+    if obj.builtin_kind != "StatefulSet":
         return ()
-    templates = obj.body.parts(SPEC, Step(4, "volumeClaimTemplates"))
+    templates = obj.body.parts(SPEC, ObjectField(4, "volumeClaimTemplates"))
     names = [name for part in templates if (name := part.text(METADATA, NAME))]
-    count = next(iter(obj.body.numbers(SPEC, Step(1, "replicas"))), 1)
-    first = next(iter(obj.body.numbers(SPEC, Step(11, "ordinals"), Step(1, "start"))), 0)
-    ordinals = range(first, first + min(count, _MOST_PODS))
+    count = next(iter(obj.body.numbers(SPEC, ObjectField(1, "replicas"))), 1)
+    first = next(iter(obj.body.numbers(SPEC, ObjectField(11, "ordinals"), ObjectField(1, "start"))), 0)
+    ordinals = range(first, first + min(count, _MAX_PODS))
     return tuple(f"{name}-{obj.name}-{ordinal}" for ordinal in ordinals for name in names)

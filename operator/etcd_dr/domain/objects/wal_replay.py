@@ -29,39 +29,39 @@ from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
 from etcd_dr.domain.wal_requests import (
-    AlarmRequest,
-    Compare,
     CompareResult,
     CompareTarget,
-    Delete,
-    Grant,
-    Put,
-    Revoke,
-    Step,
-    Txn,
+    WalAlarm,
+    WalCompare,
+    WalDelete,
+    WalLeaseGrant,
+    WalLeaseRevoke,
+    WalOperation,
+    WalPut,
+    WalTxn,
 )
 
 UNKNOWN = -1
 _NO_SPACE = 1
-_ALL = b"\0"
-_COMPARED = {
+_UNBOUNDED_RANGE_END = b"\0"
+_COMPARISONS = {
     CompareResult.EQUAL: operator.eq,
     CompareResult.GREATER: operator.gt,
     CompareResult.LESS: operator.lt,
     CompareResult.NOT_EQUAL: operator.ne,
 }
-Stored = Mapping[tuple[bytes, int], int]
+StoredRevisions = Mapping[tuple[bytes, int], int]
 """Maps (key, Python hash of the value) to the revision of the matching database record."""
 
 
-class Life(NamedTuple):
+class LiveKeyState(NamedTuple):
     """The latest state of an existing key. `created` and `version` are UNKNOWN if the key predates the WAL."""
 
     revision: int
     created: int
     version: int
     lease: int
-    put: Put
+    put: WalPut
 
 
 class KeyChange(NamedTuple):
@@ -69,15 +69,15 @@ class KeyChange(NamedTuple):
 
     revision: int
     key: bytes
-    life: Life | None
+    state: LiveKeyState | None
     is_certain: bool = True
 
 
 @dataclass(slots=True)
-class Trial:
+class ReplayTransaction:
     """The handle of a `KeyStates.transaction` block. Set `should_commit` to keep the changes."""
 
-    stays: bool = False
+    should_commit: bool = False
 
 
 class KeyStates:
@@ -91,65 +91,65 @@ class KeyStates:
     revoked lease, reuses the value of a missing key or arrives while an alarm is active.
     """
 
-    def __init__(self, known: dict[bytes, Life | None], *, knows_all: bool) -> None:
+    def __init__(self, known: dict[bytes, LiveKeyState | None], *, is_complete: bool) -> None:
         self.known = known
-        self.knows_all = knows_all
-        self._doubtful: set[bytes] = set()
-        self._leased: defaultdict[int, set[bytes]] = defaultdict(set)
-        self._ended: set[int] = set()
+        self.is_complete = is_complete
+        self._uncertain_keys: set[bytes] = set()
+        self._keys_by_lease: defaultdict[int, set[bytes]] = defaultdict(set)
+        self._revoked_leases: set[int] = set()
         self._alarms: set[tuple[int, int]] = set()
-        self._before: dict[bytes, tuple[bool, Life | None, bool]] | None = None
+        self._undo_log: dict[bytes, tuple[bool, LiveKeyState | None, bool]] | None = None
         for key, state in known.items():
             if state is not None and state.lease:
-                self._leased[state.lease].add(key)
+                self._keys_by_lease[state.lease].add(key)
 
-    def judge(self, step: Step) -> bool | None:
+    def would_write(self, step: WalOperation) -> bool | None:
         """Return whether a request would change any key, or None if the known state is insufficient to decide."""
-        if isinstance(step, Put):
-            return self._judge_put(step)
-        if isinstance(step, Delete | Revoke):
-            return self._judge_deletion(step)
-        if not isinstance(step, Txn):
+        if isinstance(step, WalPut):
+            return self._would_put(step)
+        if isinstance(step, WalDelete | WalLeaseRevoke):
+            return self._would_delete(step)
+        if not isinstance(step, WalTxn):
             return False
-        if (conditions_met := self._hold(step.conditions)) is not None:
-            return _any(map(self.judge, step.then if conditions_met else step.otherwise))
-        branch_results = {_any(map(self.judge, branch)) for branch in (step.then, step.otherwise)}
+        if (conditions_met := self._evaluate_conditions(step.conditions)) is not None:
+            return _any_or_unknown(map(self.would_write, step.then if conditions_met else step.otherwise))
+        branch_results = {_any_or_unknown(map(self.would_write, branch)) for branch in (step.then, step.otherwise)}
         return False if branch_results == {False} else None
 
-    def _judge_deletion(self, step: Delete | Revoke) -> bool | None:
+    def _would_delete(self, step: WalDelete | WalLeaseRevoke) -> bool | None:
         if any(kind != _NO_SPACE for _, kind in self._alarms):
             return False
-        if any(True for _ in self._going(step)):
+        if any(True for _ in self._deleted_keys(step)):
             return True
-        if isinstance(step, Delete) and not step.end:
-            return False if self._is_gone(step.key) else None
-        return False if self.knows_all and not self._doubtful else None
+        if isinstance(step, WalDelete) and not step.end:
+            return False if self._is_known_absent(step.key) else None
+        return False if self.is_complete and not self._uncertain_keys else None
 
-    def _judge_put(self, put: Put) -> bool | None:
-        if self._alarms or put.lease in self._ended:
+    def _would_put(self, put: WalPut) -> bool | None:
+        if self._alarms or put.lease in self._revoked_leases:
             return False
         if (put.size_bytes >= 0 and put.lease is not None) or self.known.get(put.key) is not None:
             return True
-        return False if self._is_gone(put.key) else None
+        return False if self._is_known_absent(put.key) else None
 
-    def _is_gone(self, key: bytes) -> bool:
-        return self.known[key] is None if key in self.known else self.knows_all and key not in self._doubtful
+    def _is_known_absent(self, key: bytes) -> bool:
+        return self.known[key] is None if key in self.known else self.is_complete and key not in self._uncertain_keys
 
-    def _hold(self, conditions: Iterable[Compare]) -> bool | None:
+    def _evaluate_conditions(self, conditions: Iterable[WalCompare]) -> bool | None:
         """Return whether all conditions are true, or None if that cannot be determined."""
-        results = {self._holds(condition) for condition in conditions}
+        results = {self._evaluate_condition(condition) for condition in conditions}
         if False in results:
             return False
         return None if None in results else True
 
-    def _holds(self, condition: Compare) -> bool | None:
+    def _evaluate_condition(self, condition: WalCompare) -> bool | None:
         key, target, relation, number, is_range = condition
         state = self.known.get(key)
         if (
             is_range
-            or relation not in _COMPARED
+            or relation not in _COMPARISONS
             or target > CompareTarget.LEASE
-            or (state is None and not self._is_gone(key))
+            or (state is None and not self._is_known_absent(key))
         ):
             return None
         if target == CompareTarget.VALUE:
@@ -162,37 +162,37 @@ class KeyStates:
             actual = 0 if state is None else (state.version, state.created, state.revision, 0, state.lease)[target]
             if actual == UNKNOWN and target != CompareTarget.LEASE:
                 return None
-        return bool(_COMPARED[CompareResult(relation)](actual, number))
+        return bool(_COMPARISONS[CompareResult(relation)](actual, number))
 
-    def carry_out(self, step: Step, revision: int) -> list[KeyChange]:
+    def apply(self, step: WalOperation, revision: int) -> list[KeyChange]:
         """Apply a request that is known to have written at `revision`, and return the resulting key changes."""
-        operations = self._taken(step)
-        if len(operations) == 1 and isinstance(operations[0], Put):
+        operations = self._executed_operations(step)
+        if len(operations) == 1 and isinstance(operations[0], WalPut):
             return [self._write(operations[0], revision)]
         changes: list[KeyChange] = []
         for operation in operations:
-            if isinstance(operation, Put):
+            if isinstance(operation, WalPut):
                 changes.append(self._write(operation, revision))
-            elif isinstance(operation, Delete | Revoke):
-                deleted_keys = sorted(self._going(operation))
+            elif isinstance(operation, WalDelete | WalLeaseRevoke):
+                deleted_keys = sorted(self._deleted_keys(operation))
                 if (
                     not deleted_keys
-                    and isinstance(operation, Delete)
+                    and isinstance(operation, WalDelete)
                     and not operation.end
-                    and not self._is_gone(operation.key)
+                    and not self._is_known_absent(operation.key)
                 ):
                     deleted_keys = [operation.key]
                 for key in deleted_keys:
                     self._set(key, None)
                     changes.append(KeyChange(revision, key, None))
-        self.pass_by(step)
+        self.update_leases_and_alarms(step)
         return changes
 
-    def _taken(self, step: Step) -> Sequence[Step]:
+    def _executed_operations(self, step: WalOperation) -> Sequence[WalOperation]:
         """Return the operations in the executed branches of a request that is known to have written."""
-        if not isinstance(step, Txn):
+        if not isinstance(step, WalTxn):
             return [step]
-        if step.otherwise and (not step.then or self._hold(step.conditions) is False):
+        if step.otherwise and (not step.then or self._evaluate_conditions(step.conditions) is False):
             branch = step.otherwise
         else:
             branch = step.then
@@ -201,14 +201,14 @@ class KeyStates:
                 is_absent = number == 0 and relation == CompareResult.EQUAL and target <= CompareTarget.MOD
                 if is_absent and key not in self.known:
                     self._set(key, None)
-        if len(branch) == 1 and isinstance(branch[0], Put):
+        if len(branch) == 1 and isinstance(branch[0], WalPut):
             return branch
-        return [inner for operation in branch for inner in self._taken(operation)]
+        return [inner for operation in branch for inner in self._executed_operations(operation)]
 
-    def _write(self, put: Put, revision: int) -> KeyChange:
+    def _write(self, put: WalPut, revision: int) -> KeyChange:
         previous = self.known.get(put.key)
         if previous is None:
-            is_new = self._is_gone(put.key)
+            is_new = self._is_known_absent(put.key)
             created = revision if is_new else UNKNOWN
             version = 1 if is_new else UNKNOWN
             lease = 0
@@ -220,18 +220,20 @@ class KeyStates:
                 version += 1
             if put.size_bytes < 0:
                 put = put._replace(
-                    place=previous.put.place, size_bytes=previous.put.size_bytes, digest=previous.put.digest
+                    value_offset=previous.put.value_offset,
+                    size_bytes=previous.put.size_bytes,
+                    digest=previous.put.digest,
                 )
-        state = Life(revision, created, version, lease if put.lease is None else put.lease, put)
+        state = LiveKeyState(revision, created, version, lease if put.lease is None else put.lease, put)
         self._set(put.key, state)
         if state.lease:
-            self._leased[state.lease].add(put.key)
+            self._keys_by_lease[state.lease].add(put.key)
         return KeyChange(revision, put.key, state)
 
-    def _going(self, step: Delete | Revoke) -> Iterator[bytes]:
+    def _deleted_keys(self, step: WalDelete | WalLeaseRevoke) -> Iterator[bytes]:
         """Yield the known keys that a deletion or lease revocation removes."""
-        if isinstance(step, Revoke):
-            for key in self._leased.get(step.lease, ()):
+        if isinstance(step, WalLeaseRevoke):
+            for key in self._keys_by_lease.get(step.lease, ()):
                 if (state := self.known.get(key)) is not None and state.lease == step.lease:
                     yield key
         elif not step.end:
@@ -239,44 +241,44 @@ class KeyStates:
                 yield step.key
         else:
             for key, state in self.known.items():
-                if state is not None and key >= step.key and (step.end == _ALL or key < step.end):
+                if state is not None and key >= step.key and (step.end == _UNBOUNDED_RANGE_END or key < step.end):
                     yield key
 
-    def pass_by(self, step: Step) -> None:
-        if isinstance(step, Grant):
-            self._ended.discard(step.lease)
-        elif isinstance(step, Revoke):
-            self._ended.add(step.lease)
-        elif isinstance(step, AlarmRequest):
+    def update_leases_and_alarms(self, step: WalOperation) -> None:
+        if isinstance(step, WalLeaseGrant):
+            self._revoked_leases.discard(step.lease)
+        elif isinstance(step, WalLeaseRevoke):
+            self._revoked_leases.add(step.lease)
+        elif isinstance(step, WalAlarm):
             if step.is_raised:
                 self._alarms.add((step.member, step.kind))
             else:
                 self._alarms.discard((step.member, step.kind))
 
-    def doubt(self, step: Step, revision: int) -> list[KeyChange]:
+    def mark_uncertain(self, step: WalOperation, revision: int) -> list[KeyChange]:
         """Discard the state of the keys that a request may have changed, and return an uncertain change for each."""
-        keys = sorted(set(keys_of(step)))
+        keys = sorted(set(request_keys(step)))
         for key in keys:
-            self._remember(key)
+            self._save_for_undo(key)
             self.known.pop(key, None)
-            self._doubtful.add(key)
+            self._uncertain_keys.add(key)
         return [KeyChange(revision, key, None, is_certain=False) for key in keys]
 
     @contextmanager
-    def tried(self) -> Iterator[Trial]:
+    def transaction(self) -> Iterator[ReplayTransaction]:
         """Roll back all changes made in the `with` block unless the caller sets `should_commit` on the handle."""
-        revoked_leases = set(self._ended)
+        revoked_leases = set(self._revoked_leases)
         alarms = set(self._alarms)
-        self._before = {}
-        transaction = Trial()
+        self._undo_log = {}
+        transaction = ReplayTransaction()
         try:
             yield transaction
         finally:
-            undo_log = self._before
-            self._before = None
-            if transaction.stays:
+            undo_log = self._undo_log
+            self._undo_log = None
+            if transaction.should_commit:
                 undo_log = {}
-                revoked_leases = self._ended
+                revoked_leases = self._revoked_leases
                 alarms = self._alarms
             for key, (was_known, state, was_uncertain) in undo_log.items():
                 if was_known:
@@ -284,39 +286,39 @@ class KeyStates:
                 else:
                     self.known.pop(key, None)
                 if was_uncertain:
-                    self._doubtful.add(key)
+                    self._uncertain_keys.add(key)
                 else:
-                    self._doubtful.discard(key)
-            self._ended = revoked_leases
+                    self._uncertain_keys.discard(key)
+            self._revoked_leases = revoked_leases
             self._alarms = alarms
 
-    def _set(self, key: bytes, state: Life | None) -> None:
-        if self._before is not None:
-            self._remember(key)
+    def _set(self, key: bytes, state: LiveKeyState | None) -> None:
+        if self._undo_log is not None:
+            self._save_for_undo(key)
         self.known[key] = state
-        if self._doubtful:
-            self._doubtful.discard(key)
+        if self._uncertain_keys:
+            self._uncertain_keys.discard(key)
 
-    def _remember(self, key: bytes) -> None:
-        if self._before is not None and key not in self._before:
-            self._before[key] = (key in self.known, self.known.get(key), key in self._doubtful)
+    def _save_for_undo(self, key: bytes) -> None:
+        if self._undo_log is not None and key not in self._undo_log:
+            self._undo_log[key] = (key in self.known, self.known.get(key), key in self._uncertain_keys)
 
 
-def singles_of(step: Step) -> Iterator[Step]:
+def flatten_operations(step: WalOperation) -> Iterator[WalOperation]:
     """Yield the individual operations of a request, including both branches of a transaction."""
-    if isinstance(step, Txn):
+    if isinstance(step, WalTxn):
         for operation in (*step.then, *step.otherwise):
-            yield from singles_of(operation)
+            yield from flatten_operations(operation)
     else:
         yield step
 
 
-def keys_of(step: Step) -> Iterator[bytes]:
+def request_keys(step: WalOperation) -> Iterator[bytes]:
     """Yield the keys of all puts and deletes in a request, including both branches of a transaction."""
-    return (operation.key for operation in singles_of(step) if isinstance(operation, Put | Delete))
+    return (operation.key for operation in flatten_operations(step) if isinstance(operation, WalPut | WalDelete))
 
 
-def _any(results: Iterable[bool | None]) -> bool | None:
+def _any_or_unknown(results: Iterable[bool | None]) -> bool | None:
     """Return the logical OR of the results, treating None as unknown."""
     distinct = set(results)
     if True in distinct:
@@ -325,7 +327,7 @@ def _any(results: Iterable[bool | None]) -> bool | None:
 
 
 @dataclass(slots=True)
-class Followed:
+class WalReplayResult:
     """The ordered key changes from a WAL replay, with the revisions before and after them.
 
     `is_exact` is true if the revision numbers are known to match etcd's. `undecided` counts the put requests whose
@@ -333,53 +335,59 @@ class Followed:
     """
 
     changes: list[KeyChange] = field(default_factory=list)
-    begin: int = 0
-    end: int = 0
+    start_revision: int = 0
+    end_revision: int = 0
     is_exact: bool = True
     undecided: int = 0
 
 
-def follow(
-    steps: Sequence[Step],
+def replay_wal(
+    steps: Sequence[WalOperation],
     keys: KeyStates,
     *,
-    begin: int | None = None,
-    end: int | None = None,
-    stored: Callable[[], Stored] = dict,
-) -> Followed:
+    start_revision: int | None = None,
+    end_revision: int | None = None,
+    load_revisions: Callable[[], StoredRevisions] = dict,
+) -> WalReplayResult:
     """Replay WAL requests, updating `keys` in place, and return the changes.
 
     Pass the revisions before and after the requests as `start_revision` and `end_revision` if they are known.
     `load_revisions` is called only if the key state alone cannot determine every result.
     """
-    for alarm in _raised_before(steps):
-        keys.pass_by(alarm)
-    if keys.knows_all and begin is not None:
-        replayer = _Stretch(steps, keys, frozenset(index for index, step in enumerate(steps) if _may_write(step)))
-        if replayer.follow_all(after=begin, before=end):
-            return replace(replayer.followed, begin=begin)
+    for alarm in _initial_alarms(steps):
+        keys.update_leases_and_alarms(alarm)
+    if keys.is_complete and start_revision is not None:
+        replayer = _WalReplayer(steps, keys, frozenset(index for index, step in enumerate(steps) if _may_write(step)))
+        if replayer.try_replay_all(after=start_revision, before=end_revision):
+            return replace(replayer.result, start_revision=start_revision)
 
-    inference = _Names(steps)
-    database_anchors = _find_stored(steps, stored(), inference.refused)
-    writers = [index for index, step in enumerate(steps) if index not in inference.refused and _may_write(step)]
-    anchors = _sound_marks(inference.anchors | database_anchors, writers, begin=begin, end=end, count=len(steps))
+    inference = _RevisionInference(steps)
+    database_anchors = _find_database_anchors(steps, load_revisions(), inference.rejected)
+    writers = [index for index, step in enumerate(steps) if index not in inference.rejected and _may_write(step)]
+    anchors = _select_consistent_anchors(
+        inference.anchors | database_anchors,
+        writers,
+        start_revision=start_revision,
+        end_revision=end_revision,
+        count=len(steps),
+    )
     anchored = {index for index, _ in anchors}
     # If a later successful transaction observed a revision that a put cannot have created, that put did not write.
     failed_puts = {
-        index for index, observer in inference.seen_by.items() if index not in anchored and observer in anchored
+        index for index, observer in inference.observed_by.items() if index not in anchored and observer in anchored
     }
-    replayer = _Stretch(steps, keys, frozenset(writers) - failed_puts)
-    replay = replayer.followed
+    replayer = _WalReplayer(steps, keys, frozenset(writers) - failed_puts)
+    replay = replayer.result
     replay.is_exact = bool(anchors)
 
     first = len(steps)
     if not anchors:
-        replay.begin = replayer.fill_first(first, before=None)
+        replay.start_revision = replayer.replay_prefix(first, before=None)
     elif anchors[0][0] >= 0:
         first, revision = anchors[0]
-        replay.begin = replayer.fill_first(first, before=revision)
+        replay.start_revision = replayer.replay_prefix(first, before=revision)
     else:
-        replay.begin = anchors[0][1]
+        replay.start_revision = anchors[0][1]
     next_anchors: list[tuple[int, int | None]] = [*anchors[1:], (len(steps), None)]
     for (index, revision), (next_index, next_revision) in zip(anchors, next_anchors, strict=False):
         if 0 <= index < len(steps):
@@ -388,131 +396,135 @@ def follow(
             is_uncertain = (
                 index == first
                 and index not in database_anchors
-                and isinstance(steps[index], Txn)
+                and isinstance(steps[index], WalTxn)
                 and not _any_certain(replay)
             )
             if is_uncertain:
-                replay.changes += keys.doubt(steps[index], revision)
+                replay.changes += keys.mark_uncertain(steps[index], revision)
             else:
-                replay.changes += keys.carry_out(steps[index], revision)
-        replayer.fill(index + 1, next_index, after=revision, before=next_revision)
-    replay.end = replay.end if end is None else end
+                replay.changes += keys.apply(steps[index], revision)
+        replayer.replay_range(index + 1, next_index, after=revision, before=next_revision)
+    replay.end_revision = replay.end_revision if end_revision is None else end_revision
     return replay
 
 
-def _any_certain(replay: Followed) -> bool:
+def _any_certain(replay: WalReplayResult) -> bool:
     return any(change.is_certain for change in replay.changes)
 
 
-def _raised_before(steps: Sequence[Step]) -> list[AlarmRequest]:
+def _initial_alarms(steps: Sequence[WalOperation]) -> list[WalAlarm]:
     """Return the alarms that were active at the start of the WAL, which are those first mentioned by a disarm."""
-    first: dict[tuple[int, int], AlarmRequest] = {}
+    first: dict[tuple[int, int], WalAlarm] = {}
     for step in steps:
-        if isinstance(step, AlarmRequest):
+        if isinstance(step, WalAlarm):
             first.setdefault((step.member, step.kind), step)
     return [alarm._replace(is_raised=True) for alarm in first.values() if not alarm.is_raised]
 
 
-def _may_write(step: Step) -> bool:
-    return isinstance(step, Put | Delete | Revoke | Txn)
+def _may_write(step: WalOperation) -> bool:
+    return isinstance(step, WalPut | WalDelete | WalLeaseRevoke | WalTxn)
 
 
-class _Names:
+class _RevisionInference:
     """Infers the results of requests from the revisions and versions that later transactions compare.
 
     Requests are identified by their index. `anchors` maps a put to the revision that it created, and `observed_by` maps
     it to the transaction that compared that revision. `rejected` contains the requests that definitely failed.
     """
 
-    def __init__(self, steps: Sequence[Step]) -> None:
+    def __init__(self, steps: Sequence[WalOperation]) -> None:
         self.anchors: dict[int, int] = {}
-        self.refused: set[int] = set()
-        self._put_at: dict[bytes, int] = {}
+        self.rejected: set[int] = set()
+        self._last_put_index: dict[bytes, int] = {}
         self._replaced: dict[int, dict[bytes, int]] = {CompareTarget.VERSION: {}, CompareTarget.MOD: {}}
-        self.seen_by: dict[int, int] = {}
-        self._there: set[bytes] = set()
-        self._seen: set[bytes] = set()
+        self.observed_by: dict[int, int] = {}
+        self._existing_keys: set[bytes] = set()
+        self._observed_keys: set[bytes] = set()
         self._leased: set[bytes] = set()
-        alarms = {(alarm.member, alarm.kind) for alarm in _raised_before(steps)}
+        alarms = {(alarm.member, alarm.kind) for alarm in _initial_alarms(steps)}
         for index, step in enumerate(steps):
-            if isinstance(step, AlarmRequest):
+            if isinstance(step, WalAlarm):
                 if step.is_raised:
                     alarms.add((step.member, step.kind))
                 else:
                     alarms.discard((step.member, step.kind))
-            elif (alarms and _puts(step)) or (isinstance(step, Txn) and self._is_late(step, index)):
-                self.refused.add(index)
-            elif not isinstance(step, Txn):
-                self._take_in(step, index, is_sure=True)
+            elif (alarms and _puts(step)) or (isinstance(step, WalTxn) and self._check_for_conflict(step, index)):
+                self.rejected.add(index)
+            elif not isinstance(step, WalTxn):
+                self._track(step, index, is_certain=True)
             # Skip an attempt to create a key that was already observed. Either the attempt failed, or the key was
             # deleted just before the WAL starts.
-            elif not self._seen or not any(
-                condition.number == 0 and condition.key in self._seen for condition in step.conditions
+            elif not self._observed_keys or not any(
+                condition.operand == 0 and condition.key in self._observed_keys for condition in step.conditions
             ):
                 # After a create request, the key exists whether or not the request succeeded.
                 is_creation = len(step.conditions) == 1 and step.conditions[0][2:4] == (CompareResult.EQUAL, 0)
                 for operation in (*step.then, *step.otherwise):
-                    self._take_in(operation, index, is_sure=is_creation)
+                    self._track(operation, index, is_certain=is_creation)
 
-    def _is_late(self, txn: Txn, index: int) -> bool:
+    def _check_for_conflict(self, txn: WalTxn, index: int) -> bool:
         """Record the anchors that a transaction's conditions reveal, and return whether it definitely failed."""
         is_stale = False
         for key, target, relation, number, is_range in txn.conditions:
             if relation != CompareResult.EQUAL or is_range or target not in (CompareTarget.VERSION, CompareTarget.MOD):
                 continue
             replaced = self._replaced[target]
-            has_conflict = key in self._there if number == 0 else number <= replaced.get(key, 0)
+            has_conflict = key in self._existing_keys if number == 0 else number <= replaced.get(key, 0)
             if has_conflict:
                 is_stale = True
                 continue
             if target == CompareTarget.MOD and number > 0:
-                if key in self._put_at:
-                    self.anchors[self._put_at[key]] = number
-                    self.seen_by[self._put_at[key]] = index
+                if key in self._last_put_index:
+                    self.anchors[self._last_put_index[key]] = number
+                    self.observed_by[self._last_put_index[key]] = index
                 if key not in self._leased:  # no lease expiry can have deleted the key
-                    if key in self._put_at:
-                        self._there.add(key)
+                    if key in self._last_put_index:
+                        self._existing_keys.add(key)
                     else:
-                        self._seen.add(key)
+                        self._observed_keys.add(key)
             # With no other condition that could fail, either this transaction or an earlier one replaced the revision.
-            if len(txn.conditions) == 1 and key in map(_written, txn.then):
+            if len(txn.conditions) == 1 and key in map(_written_key, txn.then):
                 replaced[key] = max(number, replaced.get(key, 0))
         return is_stale and not txn.otherwise
 
-    def _take_in(self, step: Step, index: int, *, is_sure: bool) -> None:
+    def _track(self, step: WalOperation, index: int, *, is_certain: bool) -> None:
         """Track the latest put of each key, and which keys exist regardless of the request's result."""
-        if isinstance(step, Put):
-            self._put_at[step.key] = index
+        if isinstance(step, WalPut):
+            self._last_put_index[step.key] = index
             if step.lease == 0:
                 self._leased.discard(step.key)
-                if is_sure:
-                    self._there.add(step.key)
+                if is_certain:
+                    self._existing_keys.add(step.key)
             else:
                 self._leased.add(step.key)
-                self._there.discard(step.key)
-                self._seen.discard(step.key)
-        elif isinstance(step, Delete):
-            affected_keys = [key for key in self._put_at if step.key <= key] if step.end else [step.key]
+                self._existing_keys.discard(step.key)
+                self._observed_keys.discard(step.key)
+        elif isinstance(step, WalDelete):
+            affected_keys = [key for key in self._last_put_index if step.key <= key] if step.end else [step.key]
             for key in affected_keys:
-                self._put_at.pop(key, None)
-                self._there.discard(key)
-                self._seen.discard(key)
+                self._last_put_index.pop(key, None)
+                self._existing_keys.discard(key)
+                self._observed_keys.discard(key)
                 self._replaced[CompareTarget.VERSION].pop(key, None)
-        elif isinstance(step, Txn):
+        elif isinstance(step, WalTxn):
             for operation in (*step.then, *step.otherwise):
-                self._take_in(operation, index, is_sure=False)
+                self._track(operation, index, is_certain=False)
 
 
-def _puts(step: Step) -> list[Put]:
+def _puts(step: WalOperation) -> list[WalPut]:
     """Return the puts in a request. For a transaction, only the success branch is considered."""
-    return [operation for operation in (step.then if isinstance(step, Txn) else (step,)) if isinstance(operation, Put)]
+    return [
+        operation for operation in (step.then if isinstance(step, WalTxn) else (step,)) if isinstance(operation, WalPut)
+    ]
 
 
-def _written(step: Step) -> bytes | None:
-    return step.key if isinstance(step, Put) or (isinstance(step, Delete) and not step.end) else None
+def _written_key(step: WalOperation) -> bytes | None:
+    return step.key if isinstance(step, WalPut) or (isinstance(step, WalDelete) and not step.end) else None
 
 
-def _find_stored(steps: Sequence[Step], stored: Stored, rejected: Collection[int]) -> dict[int, int]:
+def _find_database_anchors(
+    steps: Sequence[WalOperation], stored: StoredRevisions, rejected: Collection[int]
+) -> dict[int, int]:
     """Map request indexes to the revisions of matching database records.
 
     Duplicate puts are ambiguous and are omitted.
@@ -532,8 +544,13 @@ def _find_stored(steps: Sequence[Step], stored: Stored, rejected: Collection[int
     return anchors
 
 
-def _sound_marks(
-    anchors: Mapping[int, int], writers: Sequence[int], *, begin: int | None, end: int | None, count: int
+def _select_consistent_anchors(
+    anchors: Mapping[int, int],
+    writers: Sequence[int],
+    *,
+    start_revision: int | None,
+    end_revision: int | None,
+    count: int,
 ) -> list[tuple[int, int]]:
     """Return the largest consistent subset of the anchors as ordered (request index, revision) pairs.
 
@@ -541,15 +558,15 @@ def _sound_marks(
     monotonic subsequence problem, solved with patience sorting. The indexes -1 and `count` are sentinels for the start
     and the end of the WAL.
     """
-    min_revision = None if end is None else end + 1 - len(writers)
+    min_revision = None if end_revision is None else end_revision + 1 - len(writers)
     candidates: list[tuple[int, int, int]] = []
     for number, index in enumerate(writers):
         revision = anchors.get(index, 0)
-        fits_start = begin is None or begin < revision <= begin + number + 1
+        fits_start = start_revision is None or start_revision < revision <= start_revision + number + 1
         if (
             revision > 0
             and fits_start
-            and (end is None or min_revision is None or min_revision + number <= revision <= end)
+            and (end_revision is None or min_revision is None or min_revision + number <= revision <= end_revision)
         ):
             candidates.append((revision, revision - number, index))
     candidates.sort()
@@ -561,113 +578,113 @@ def _sound_marks(
         predecessors.append(tops[pile - 1] if pile else -1)
         piles[pile : pile + 1] = [-offset]
         tops[pile : pile + 1] = [position]
-    selected = [] if end is None else [(count, end + 1)]
+    selected = [] if end_revision is None else [(count, end_revision + 1)]
     position = tops[-1] if tops else -1
     while position >= 0:
         revision, _, index = candidates[position]
         selected.append((index, revision))
         position = predecessors[position]
-    if begin is not None:
-        selected.append((-1, begin))
+    if start_revision is not None:
+        selected.append((-1, start_revision))
     return selected[::-1]
 
 
 @dataclass(slots=True)
-class _Stretch:
+class _WalReplayer:
     """Replays the requests between anchors and accumulates the changes."""
 
-    steps: Sequence[Step]
+    steps: Sequence[WalOperation]
     keys: KeyStates
     writers: Collection[int]
-    followed: Followed = field(default_factory=Followed)
+    result: WalReplayResult = field(default_factory=WalReplayResult)
 
-    def fill_first(self, last: int, *, before: int | None) -> int:
+    def replay_prefix(self, last: int, *, before: int | None) -> int:
         """Replay the requests before the first anchor, and return the starting revision by counting backward.
 
         The number of rejected requests is unknown here, so each uncertain request is assumed to use one revision.
         """
-        results = self.judged(range(last), after=None)
+        results = self.predict(range(last), after=None)
         start_revision = (
             max(0, before - 1 - sum(result is not False for result in results)) if before is not None else 0
         )
-        self.followed.is_exact &= None not in results
-        self.carry_out(0, results, after=start_revision, counts_open=True)
+        self.result.is_exact &= None not in results
+        self.apply(0, results, after=start_revision, count_uncertain=True)
         return start_revision
 
-    def fill(self, first: int, last: int, *, after: int, before: int | None) -> None:
+    def replay_range(self, first: int, last: int, *, after: int, before: int | None) -> None:
         """Replay `steps[first:last]`, whose writes have revisions strictly between `after` and `before`."""
         if first == last:
-            self.followed.end = after
+            self.result.end_revision = after
             return
         indexes = range(first, last)
         expected_writes = None if before is None else before - after - 1
         results: list[bool | None] = [index in self.writers for index in indexes]
         if results.count(True) != expected_writes:
-            results = _settled(self.judged(indexes, after=after), expected_writes)
-        self.carry_out(first, results, after=after)
+            results = _resolve_by_count(self.predict(indexes, after=after), expected_writes)
+        self.apply(first, results, after=after)
 
-    def follow_all(self, *, after: int, before: int | None) -> bool:
+    def try_replay_all(self, *, after: int, before: int | None) -> bool:
         """Try to replay all requests using only the key state.
 
         Roll back and return False if any result is unknown or the final revision does not match `before`.
         """
         changes: list[KeyChange] = []
         revision = after
-        with self.keys.tried() as transaction:
+        with self.keys.transaction() as transaction:
             for index, step in enumerate(self.steps):
-                result = self.keys.judge(step) if index in self.writers else False
+                result = self.keys.would_write(step) if index in self.writers else False
                 if result:
                     revision += 1
-                    changes += self.keys.carry_out(step, revision)
+                    changes += self.keys.apply(step, revision)
                 elif result is None:
                     return False
                 else:
-                    self.keys.pass_by(step)
-            transaction.stays = before in (None, revision)
-        if transaction.stays:
-            self.followed.changes = changes
-            self.followed.end = revision
-        return transaction.stays
+                    self.keys.update_leases_and_alarms(step)
+            transaction.should_commit = before in (None, revision)
+        if transaction.should_commit:
+            self.result.changes = changes
+            self.result.end_revision = revision
+        return transaction.should_commit
 
-    def judged(self, places: range, *, after: int | None) -> list[bool | None]:
+    def predict(self, indexes: range, *, after: int | None) -> list[bool | None]:
         """Predict whether each request writes, without changing the key state."""
         results: list[bool | None] = []
         revision = after
-        with self.keys.tried():
-            for index in places:
+        with self.keys.transaction():
+            for index in indexes:
                 step = self.steps[index]
-                result = self.keys.judge(step) if index in self.writers else False
+                result = self.keys.would_write(step) if index in self.writers else False
                 if result:
                     revision = None if revision is None else revision + 1
-                    self.keys.carry_out(step, UNKNOWN if revision is None else revision)
+                    self.keys.apply(step, UNKNOWN if revision is None else revision)
                 else:
-                    self.keys.pass_by(step)
+                    self.keys.update_leases_and_alarms(step)
                 results.append(result)
         return results
 
-    def carry_out(self, first: int, answers: Sequence[bool | None], *, after: int, counts_open: bool = False) -> None:
+    def apply(self, first: int, results: Sequence[bool | None], *, after: int, count_uncertain: bool = False) -> None:
         """Apply the requests whose result is True, and mark keys as uncertain for requests whose result is None."""
         revision = after
         is_uncertain = False
-        for index, result in enumerate(answers, first):
+        for index, result in enumerate(results, first):
             step = self.steps[index]
             if result:
                 revision += 1
-                self.followed.is_exact &= not is_uncertain
-                self.followed.changes += self.keys.carry_out(step, revision)
+                self.result.is_exact &= not is_uncertain
+                self.result.changes += self.keys.apply(step, revision)
                 continue
             if result is None:
                 is_uncertain = True
                 if _puts(step):
-                    self.followed.undecided += 1
-                self.followed.changes += self.keys.doubt(step, revision + 1)
-                if counts_open:
+                    self.result.undecided += 1
+                self.result.changes += self.keys.mark_uncertain(step, revision + 1)
+                if count_uncertain:
                     revision += 1
-            self.keys.pass_by(step)
-        self.followed.end = revision
+            self.keys.update_leases_and_alarms(step)
+        self.result.end_revision = revision
 
 
-def _settled(results: list[bool | None], expected_writes: int | None) -> list[bool | None]:
+def _resolve_by_count(results: list[bool | None], expected_writes: int | None) -> list[bool | None]:
     """Resolve unknown results if the expected number of writes implies that all or none of them succeeded."""
     certain = results.count(True)
     uncertain = results.count(None)

@@ -14,8 +14,8 @@ from pydantic import AwareDatetime, BaseModel, ConfigDict, NonNegativeInt, Valid
 
 from etcd_dr.domain.changes.recording import RecordingState
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.objects.inventory import SnapshotObjects, Vanished
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.objects.inventory import NamespaceLoss, SnapshotObjects
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.errors import Failure
 from etcd_dr.hints import truncate_hint
 
@@ -36,7 +36,7 @@ class VanishedObjects(BaseModel):
     was_counted: bool
     is_kubernetes: bool
     is_shared: bool
-    vanished: tuple[Vanished, ...]
+    vanished: tuple[NamespaceLoss, ...]
     namespace_count: NonNegativeInt
     """The number of namespaces that lost objects. `vanished` may list only the most affected namespaces."""
 
@@ -54,7 +54,7 @@ class VanishedObjects(BaseModel):
 
     def truncate(self) -> VanishedObjects:
         rows = tuple(
-            Vanished(row.namespace, row.kinds[:_MAX_KINDS], row.is_gone, row.prefix)
+            NamespaceLoss(row.namespace, row.kinds[:_MAX_KINDS], row.is_gone, row.prefix)
             for row in self.vanished[:_MAX_NAMESPACES]
         )
         return self.model_copy(update={"vanished": rows})
@@ -71,17 +71,17 @@ class RecordedProgress(BaseModel):
 
     @field_validator("stretch")
     @classmethod
-    def _validate_stretch(cls, text: str) -> str:
+    def _validate_base_id(cls, text: str) -> str:
         return str(SnapshotId.parse(text))
 
     @classmethod
     def summarize(cls, state: RecordingState | None) -> RecordedProgress | None:
-        if state is None or state.stretch is None or state.covered_until is None:
+        if state is None or state.recording_id is None or state.covered_until is None:
             return None
-        return cls(stretch=str(state.stretch), covered_until=state.covered_until, revision=state.revision)
+        return cls(stretch=str(state.recording_id), covered_until=state.covered_until, revision=state.revision)
 
     def as_state(self) -> RecordingState:
-        return RecordingState(self.covered_until, self.revision, stretch=SnapshotId.parse(self.stretch))
+        return RecordingState(self.covered_until, self.revision, recording_id=SnapshotId.parse(self.stretch))
 
 
 class LeaderStatus(BaseModel):
@@ -125,14 +125,14 @@ class LeaderStatus(BaseModel):
             return None
 
 
-def digest_store_contents(catalogue: Catalogue, *records: object) -> str:
+def digest_store_contents(catalog: Catalog, *records: object) -> str:
     """Return a digest of the snapshots, their verification results and pins, and any additional `records`."""
-    digest = sha256(repr((catalogue.unreadable, catalogue.vanished, records)).encode())
-    for snapshot in catalogue.everything:
+    digest = sha256(repr((catalog.unreadable, catalog.vanished, records)).encode())
+    for snapshot in catalog.all_snapshots:
         verifications = sorted(
             (verification.level.value, verification.result.value, verification.at)
             for verification in snapshot.summary.verifications
         )
-        facts = (snapshot.summary.id, snapshot.pin, snapshot.data, snapshot.vouching.is_enough, verifications)
+        facts = (snapshot.summary.id, snapshot.pin, snapshot.data, snapshot.signature.is_acceptable, verifications)
         digest.update(repr(facts).encode())
     return digest.hexdigest()[:16]

@@ -22,7 +22,7 @@ from datetime import datetime
 from hashlib import sha256
 from math import ceil
 
-_LONGEST_NAME = 253  # the limit for Kubernetes object names
+_MAX_NAME_LENGTH = 253  # the limit for Kubernetes object names
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,7 +62,7 @@ class LeaseRecord:
     status: str = ""
 
     @property
-    def beat(self) -> tuple[str, int, datetime | None]:
+    def heartbeat(self) -> tuple[str, int, datetime | None]:
         """A value that changes with every renewal, but not with a handover request."""
         return (self.holder, self.transitions, self.renewed_at)
 
@@ -80,7 +80,7 @@ class Candidacy:
     me: str
     timings: LeaseTimings
     record: LeaseRecord | None = None
-    seen_at: float | None = None
+    observed_at: float | None = None
     renewed_at: float | None = None
 
     def observe(self, record: LeaseRecord | None, *, at: float) -> Candidacy:
@@ -88,22 +88,22 @@ class Candidacy:
 
         This replica's term ends if it is no longer the holder.
         """
-        heartbeats = {lease.beat if lease is not None else None for lease in (record, self.record)}
-        is_same_heartbeat = self.seen_at is not None and len(heartbeats) == 1
+        heartbeats = {lease.heartbeat if lease is not None else None for lease in (record, self.record)}
+        is_same_heartbeat = self.observed_at is not None and len(heartbeats) == 1
         is_ours = record is not None and record.holder == self.me
         return replace(
             self,
             record=record,
-            seen_at=self.seen_at if is_same_heartbeat else at,
+            observed_at=self.observed_at if is_same_heartbeat else at,
             renewed_at=self.renewed_at if is_ours else None,
         )
 
-    def written(self, record: LeaseRecord, *, begun_at: float, at: float) -> Candidacy:
+    def after_write(self, record: LeaseRecord, *, started_at: float, at: float) -> Candidacy:
         """Return the view after this replica successfully wrote `record`."""
-        renewed_at = begun_at if record.holder == self.me else None
-        return replace(self, record=record, seen_at=at, renewed_at=renewed_at)
+        renewed_at = started_at if record.holder == self.me else None
+        return replace(self, record=record, observed_at=at, renewed_at=renewed_at)
 
-    def ended(self) -> Candidacy:
+    def without_term(self) -> Candidacy:
         return replace(self, renewed_at=None)
 
     def leads(self, now: float) -> bool:
@@ -115,25 +115,25 @@ class Candidacy:
 
     def free_seconds(self, now: float) -> float | None:
         """Return how long the lease has been free, or None if it is held or has not been read yet."""
-        if self.seen_at is None or self.renewed_at is not None:
+        if self.observed_at is None or self.renewed_at is not None:
             return None
         if self.record is None or self.record.holder in ("", self.me):
-            return now - self.seen_at
-        expired_for = now - self.seen_at - max(self.record.lease_seconds, self.timings.lease_seconds)
+            return now - self.observed_at
+        expired_for = now - self.observed_at - max(self.record.lease_seconds, self.timings.lease_seconds)
         return expired_for if expired_for >= 0 else None
 
     def holder(self, now: float) -> str:
         """Return the last known holder, or an empty string if the lease is free."""
         if self.leads(now):
             return self.me
-        is_held = self.seen_at is not None and self.free_seconds(now) is None
+        is_held = self.observed_at is not None and self.free_seconds(now) is None
         return self.record.holder if is_held and self.record is not None and self.record.holder != self.me else ""
 
-    def renewal(self, wall: datetime) -> LeaseRecord:
+    def renewal(self, wall_time: datetime) -> LeaseRecord:
         """Return the record that renews the current term."""
-        return replace(self._current, renewed_at=wall)
+        return replace(self._current, renewed_at=wall_time)
 
-    def acquisition(self, wall: datetime) -> LeaseRecord:
+    def acquisition(self, wall_time: datetime) -> LeaseRecord:
         """Return the record that starts a new term and clears any handover request."""
         current = self._current
         return replace(
@@ -141,19 +141,19 @@ class Candidacy:
             holder=self.me,
             transitions=current.transitions + 1,
             lease_seconds=self.timings.lease_seconds,
-            acquired_at=wall,
-            renewed_at=wall,
+            acquired_at=wall_time,
+            renewed_at=wall_time,
             wanted_by="",
         )
 
-    def release(self, wall: datetime) -> LeaseRecord:
+    def release(self, wall_time: datetime) -> LeaseRecord:
         """Return the record that releases the lease.
 
         A handover request is preserved so that the requesting replica has priority.
         """
-        return replace(self._current, holder="", renewed_at=wall)
+        return replace(self._current, holder="", renewed_at=wall_time)
 
-    def hand_over_request(self) -> LeaseRecord:
+    def handover_request(self) -> LeaseRecord:
         """Return the record that requests a handover without changing the heartbeat."""
         return replace(self._current, wanted_by=self.me)
 
@@ -163,18 +163,18 @@ class Candidacy:
 
 
 @dataclass(frozen=True, slots=True)
-class Spread:
+class LeaseDistribution:
     """The number of leases that each known replica holds.
 
     A replica that holds no leases is known only after it requests a handover.
     """
 
     me: str
-    leases: int
-    held: Mapping[str, int]
+    lease_count: int
+    counts: Mapping[str, int]
 
     @classmethod
-    def seen(cls, candidacies: Iterable[Candidacy], *, me: str, now: float) -> Spread:
+    def from_candidacies(cls, candidacies: Iterable[Candidacy], *, me: str, now: float) -> LeaseDistribution:
         """Count the leases of this replica and of every replica that holds or has requested a lease."""
         views = tuple(candidacies)
         counts: Counter[str] = Counter()
@@ -188,16 +188,16 @@ class Spread:
         return cls(me, len(views), {name: counts[name] for name in replicas})
 
     @property
-    def most(self) -> int:
+    def fair_share(self) -> int:
         """The number of leases per replica, rounded up."""
-        return ceil(self.leases / len(self.held))
+        return ceil(self.lease_count / len(self.counts))
 
     @property
-    def mine(self) -> int:
-        return self.held[self.me]
+    def local_count(self) -> int:
+        return self.counts[self.me]
 
 
-def may_acquire(candidacy: Candidacy, spread: Spread, *, now: float, is_reluctant: bool = False) -> bool:
+def may_acquire(candidacy: Candidacy, spread: LeaseDistribution, *, now: float, has_low_priority: bool = False) -> bool:
     """Return whether this replica should try to acquire the lease now.
 
     The replica waits one extra lease duration if it already has its fair share, if another replica requested the lease,
@@ -208,48 +208,50 @@ def may_acquire(candidacy: Candidacy, spread: Spread, *, now: float, is_reluctan
     if free_seconds is None:
         return False
     wanted_by = candidacy.record.wanted_by if candidacy.record is not None else ""
-    if wanted_by == candidacy.me and not is_reluctant:
+    if wanted_by == candidacy.me and not has_low_priority:
         return True
-    must_wait = is_reluctant or spread.mine >= spread.most or wanted_by != ""
+    must_wait = has_low_priority or spread.local_count >= spread.fair_share or wanted_by != ""
     return free_seconds >= (candidacy.timings.lease_seconds if must_wait else 0)
 
 
-def should_give(candidacy: Candidacy, spread: Spread, *, now: float) -> bool:
+def should_release_lease(candidacy: Candidacy, spread: LeaseDistribution, *, now: float) -> bool:
     """Return whether a replica with at least two fewer leases has requested this lease."""
     wanted_by = candidacy.record.wanted_by if candidacy.record is not None else ""
     is_requested = candidacy.leads(now) and wanted_by not in ("", candidacy.me)
-    return is_requested and spread.mine > spread.held.get(wanted_by, 0) + 1
+    return is_requested and spread.local_count > spread.counts.get(wanted_by, 0) + 1
 
 
-def leases_to_ask_for(candidacies: Iterable[Candidacy], spread: Spread, *, now: float) -> tuple[Candidacy, ...]:
+def choose_leases_to_request(
+    candidacies: Iterable[Candidacy], spread: LeaseDistribution, *, now: float
+) -> tuple[Candidacy, ...]:
     """Return the leases to request so that no replica holds two or more leases more than this replica."""
-    counts = dict(spread.held)
+    counts = dict(spread.counts)
     unrequested = []
-    for candidacy in in_own_order(candidacies, spread.me):
+    for candidacy in sort_for_replica(candidacies, spread.me):
         wanted_by = candidacy.record.wanted_by if candidacy.record is not None else ""
-        if wanted_by == spread.me and _has_more(counts, candidacy.holder(now), spread.me):
-            _move(counts, candidacy.holder(now), spread.me)  # count a pending request as granted
+        if wanted_by == spread.me and _has_surplus(counts, candidacy.holder(now), spread.me):
+            _transfer_lease(counts, candidacy.holder(now), spread.me)  # count a pending request as granted
         elif not wanted_by:
             unrequested.append(candidacy)
     chosen = []
     for candidacy in unrequested:
-        if _has_more(counts, candidacy.holder(now), spread.me):
-            _move(counts, candidacy.holder(now), spread.me)
+        if _has_surplus(counts, candidacy.holder(now), spread.me):
+            _transfer_lease(counts, candidacy.holder(now), spread.me)
             chosen.append(candidacy)
     return tuple(chosen)
 
 
-def _has_more(counts: dict[str, int], holder: str, me: str) -> bool:
+def _has_surplus(counts: dict[str, int], holder: str, me: str) -> bool:
     """Return whether `holder` has at least two more leases than this replica."""
     return holder != me and counts.get(holder, 0) > counts[me] + 1
 
 
-def _move(counts: dict[str, int], source: str, destination: str) -> None:
+def _transfer_lease(counts: dict[str, int], source: str, destination: str) -> None:
     counts[source] -= 1
     counts[destination] += 1
 
 
-def in_own_order(candidacies: Iterable[Candidacy], me: str) -> tuple[Candidacy, ...]:
+def sort_for_replica(candidacies: Iterable[Candidacy], me: str) -> tuple[Candidacy, ...]:
     """Sort the leases in an order specific to this replica, so that replicas rarely compete for the same lease."""
     return tuple(sorted(candidacies, key=lambda candidacy: sha256(f"{me} {candidacy.cluster}".encode()).digest()))
 
@@ -262,4 +264,4 @@ def lease_name(group: str, cluster: str) -> str:
     if "_" not in cluster and "-." not in cluster and ".-" not in cluster:
         return f"{group}-{cluster}"
     suffix = sha256(cluster.encode()).hexdigest()[:10]
-    return f"{group}-{re.sub(r'[^a-z0-9]+', '-', cluster)}-{suffix}"[:_LONGEST_NAME]
+    return f"{group}-{re.sub(r'[^a-z0-9]+', '-', cluster)}-{suffix}"[:_MAX_NAME_LENGTH]

@@ -19,22 +19,22 @@ from typing import NamedTuple
 
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.health.report import HealthReport
-from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.judgement import judge_failed_drill
+from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.evaluation import evaluate_failed_drill
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
 
-Identity = tuple[str, str | None, str]
+ConditionKey = tuple[str, str | None, str]
 
-_FAILURES_BEFORE_REPORTED = 2
-_ENDED_BY_A_SNAPSHOT = ("snapshot.stale", "objective.rpo_broken", "objective.rpo_at_risk")
-_HARM_ONLY_UPGRADES = ("members.removed_in_database", "members.learner_in_database", "etcd.downgrade_open")
+_MIN_FAILURES_TO_REPORT = 2
+_RESOLVED_BY_SNAPSHOT = ("snapshot.stale", "objective.rpo_broken", "objective.rpo_at_risk")
+_UPGRADE_ONLY_WARNINGS = ("members.removed_in_database", "members.learner_in_database", "etcd.downgrade_open")
 """At severity `warning`, these findings affect upgrades but not restarts, so they trigger no notification.
 
 The status page and `upgrade check` still report them.
 """
-_PAGES = {
+_RUNBOOK_PAGES = {
     "alarm": "space",
     "alarm.corrupt": "divergence",
     "certificate": "certificates",
@@ -54,7 +54,7 @@ _PAGES = {
     "snapshot.vanished": "signatures",
     "store": "store",
 }
-_OTHER_PAGE = "findings"
+_DEFAULT_RUNBOOK_PAGE = "findings"
 
 
 class ConditionChange(StrEnum):
@@ -66,7 +66,7 @@ class ConditionChange(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Item:
+class NotificationItem:
     """A condition in a notification, with the time when it was first observed."""
 
     change: ConditionChange
@@ -86,7 +86,7 @@ class Notification:
 
     cluster: str
     at: datetime
-    items: tuple[Item, ...]
+    items: tuple[NotificationItem, ...]
     is_test: bool = False
 
     @property
@@ -112,13 +112,13 @@ class Notification:
         return f"{prefix} {self.cluster}: {first.summary}{suffix}"
 
 
-def conditions_of(
+def collect_conditions(
     report: HealthReport | None = None,
-    catalogue: Catalogue | None = None,
+    catalog: Catalog | None = None,
     *,
     failures: int = 0,
     last_failure: Failure | None = None,
-    recovery: WatchedRecovery | None = None,
+    recovery: MonitoredRecovery | None = None,
     is_catching_up: bool = False,
 ) -> tuple[Finding, ...]:
     """Return a cluster's active conditions without duplicates, most severe first.
@@ -131,24 +131,24 @@ def conditions_of(
         finding
         for finding in (report.findings if report else ())
         if finding.severity.rank > Severity.INFO.rank
-        and not (finding.severity is Severity.WARNING and finding.code in _HARM_ONLY_UPGRADES)
+        and not (finding.severity is Severity.WARNING and finding.code in _UPGRADE_ONLY_WARNINGS)
     ]
     if is_catching_up:
-        conditions = [finding for finding in conditions if finding.code not in _ENDED_BY_A_SNAPSHOT]
-    if last_failure is not None and failures >= _FAILURES_BEFORE_REPORTED:
+        conditions = [finding for finding in conditions if finding.code not in _RESOLVED_BY_SNAPSHOT]
+    if last_failure is not None and failures >= _MIN_FAILURES_TO_REPORT:
         summary = f"{failures} consecutive snapshot attempts failed: {last_failure.message}"
         next_step = last_failure.next_step or hint(
             "Take a snapshot manually to see the error:", ShellCommand("etcd-dr snapshot save")
         )
         conditions.append(Finding("snapshot.failing", Severity.WARNING, summary, next_step))
-    if recovery is not None and recovery.state is WatchedState.FAILED:
+    if recovery is not None and recovery.state is MonitoredRecoveryState.FAILED:
         about = recovery.recovery_id
         conditions.append(
             Finding("recovery.failed", Severity.CRITICAL, recovery.summary, recovery.next_step, about=about)
         )
-    if catalogue is not None:
-        conditions += _found_in(catalogue)
-    unique = dict[Identity, Finding]()
+    if catalog is not None:
+        conditions += _find_store_conditions(catalog)
+    unique = dict[ConditionKey, Finding]()
     for condition in conditions:
         unique.setdefault(condition.identity, condition)
     return tuple(sorted(unique.values(), key=lambda condition: -condition.severity.rank))
@@ -157,29 +157,29 @@ def conditions_of(
 def runbook_page(code: str) -> str:
     """Return the file name in docs/runbooks for a condition code."""
     family = code.partition(".")[0]
-    return f"{_PAGES.get(code) or _PAGES.get(family, _OTHER_PAGE)}.md"
+    return f"{_RUNBOOK_PAGES.get(code) or _RUNBOOK_PAGES.get(family, _DEFAULT_RUNBOOK_PAGE)}.md"
 
 
-def _found_in(catalogue: Catalogue) -> Iterator[Finding]:
+def _find_store_conditions(catalog: Catalog) -> Iterator[Finding]:
     """Yield conditions for damaged snapshots and a failed drill.
 
     The latest snapshot is not checked for damage, because the health check already covers it.
     """
-    for snapshot in catalogue.snapshots[:-1]:
-        if snapshot.is_damaged and not (snapshot.is_gone and snapshot.summary.watched is not None):
+    for snapshot in catalog.snapshots[:-1]:
+        if snapshot.is_damaged and not (snapshot.is_data_missing and snapshot.summary.external_file is not None):
             summary = f"snapshot {snapshot.id} is damaged: {snapshot.damage}"
             next_step = hint(
                 "Inspect the snapshot before it is deleted:", ShellCommand(f"etcd-dr snapshot show {snapshot.id}")
             )
             yield Finding("snapshot.damaged", Severity.CRITICAL, summary, next_step, about=str(snapshot.id))
-    if catalogue.failed_drill is not None:
-        evaluation = judge_failed_drill(*catalogue.failed_drill)
-        about = str(catalogue.failed_drill[0].id)
+    if catalog.failed_drill is not None:
+        evaluation = evaluate_failed_drill(*catalog.failed_drill)
+        about = str(catalog.failed_drill[0].id)
         yield Finding("drill.failed", evaluation.severity, evaluation.summary, evaluation.next_step, about=about)
 
 
 @dataclass(frozen=True, slots=True)
-class Preferences:
+class ReceiverPreferences:
     """A receiver's filters and timing settings.
 
     An empty `clusters` set matches all clusters. Setting `repeat` to None disables reminders.
@@ -198,7 +198,7 @@ class Preferences:
 
 
 @dataclass(frozen=True, slots=True)
-class LedgerEntry:
+class NotificationLedgerEntry:
     """The notification history of one condition.
 
     `reported_at` is None until the condition is reported. `cleared_at` is None while the condition is active.
@@ -208,32 +208,37 @@ class LedgerEntry:
     since: datetime
     reported_at: datetime | None = None
     reported_severity: Severity = Severity.OK
-    gone_since: datetime | None = None
+    cleared_at: datetime | None = None
 
 
-Ledger = Mapping[Identity, LedgerEntry]
+NotificationLedger = Mapping[ConditionKey, NotificationLedgerEntry]
 """The conditions that are tracked for one receiver and cluster."""
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class NotificationDecision:
     """The updated ledger, the updates to send, and the time of the next evaluation."""
 
-    ledger: Ledger
-    news: tuple[tuple[ConditionChange, LedgerEntry], ...]
-    look_again_at: datetime | None
+    ledger: NotificationLedger
+    updates: tuple[tuple[ConditionChange, NotificationLedgerEntry], ...]
+    next_check_at: datetime | None
 
 
-def decide(ledger: Ledger, conditions: Iterable[Finding], *, now: datetime, preferences: Preferences) -> Verdict:
+def decide_notifications(
+    ledger: NotificationLedger, conditions: Iterable[Finding], *, now: datetime, preferences: ReceiverPreferences
+) -> NotificationDecision:
     """Decide which updates to send now. The caller must already have applied the receiver's filters to `conditions`."""
     active = {condition.identity: condition for condition in conditions}
-    entries: dict[Identity, LedgerEntry] = {}
-    updates: list[tuple[ConditionChange, LedgerEntry]] = []
+    entries: dict[ConditionKey, NotificationLedgerEntry] = {}
+    updates: list[tuple[ConditionChange, NotificationLedgerEntry]] = []
     check_times: list[datetime] = []
     transitions = [
-        _holds(ledger.get(key), condition, now=now, preferences=preferences) for key, condition in active.items()
+        _evaluate_active(ledger.get(key), condition, now=now, preferences=preferences)
+        for key, condition in active.items()
     ]
-    transitions += [_is_gone(ledger[key], now=now, preferences=preferences) for key in ledger if key not in active]
+    transitions += [
+        _evaluate_cleared(ledger[key], now=now, preferences=preferences) for key in ledger if key not in active
+    ]
     for entry, change, next_check_at in transitions:
         if entry is not None and change is not None:
             updates.append((change, entry))
@@ -244,25 +249,27 @@ def decide(ledger: Ledger, conditions: Iterable[Finding], *, now: datetime, pref
     if not preferences.send_resolved:
         updates = [(change, entry) for change, entry in updates if change is not ConditionChange.RESOLVED]
     updates.sort(key=_update_priority)
-    return Verdict(entries, tuple(updates), min(check_times, default=None))
+    return NotificationDecision(entries, tuple(updates), min(check_times, default=None))
 
 
-def _update_priority(update: tuple[ConditionChange, LedgerEntry]) -> tuple[bool, int, bool]:
+def _update_priority(update: tuple[ConditionChange, NotificationLedgerEntry]) -> tuple[bool, int, bool]:
     """Return a sort key that puts the most important updates first, because chat services truncate long messages."""
     change, entry = update
     return change is ConditionChange.RESOLVED, -entry.condition.severity.rank, change is ConditionChange.REMINDER
 
 
-class _Step(NamedTuple):
+class _ConditionTransition(NamedTuple):
     """The result of evaluating one condition. `change` is None if there is nothing to report."""
 
-    entry: LedgerEntry | None
+    entry: NotificationLedgerEntry | None
     change: ConditionChange | None = None
     next_check_at: datetime | None = None
 
 
-def _holds(previous: LedgerEntry | None, condition: Finding, *, now: datetime, preferences: Preferences) -> _Step:
-    entry = replace(previous or LedgerEntry(condition, since=now), condition=condition, gone_since=None)
+def _evaluate_active(
+    previous: NotificationLedgerEntry | None, condition: Finding, *, now: datetime, preferences: ReceiverPreferences
+) -> _ConditionTransition:
+    entry = replace(previous or NotificationLedgerEntry(condition, since=now), condition=condition, cleared_at=None)
     change = ConditionChange.RAISED
     repeat = preferences.repeat
     if entry.reported_at is None:
@@ -270,21 +277,23 @@ def _holds(previous: LedgerEntry | None, condition: Finding, *, now: datetime, p
     elif condition.severity.rank > entry.reported_severity.rank:
         due_at = now
     elif repeat is None:
-        return _Step(entry)
+        return _ConditionTransition(entry)
     else:
         change = ConditionChange.REMINDER
         due_at = entry.reported_at + repeat
     if now < due_at:
-        return _Step(entry, next_check_at=due_at)
+        return _ConditionTransition(entry, next_check_at=due_at)
     reported = replace(entry, reported_at=now, reported_severity=condition.severity)
-    return _Step(reported, change, now + repeat if repeat is not None else None)
+    return _ConditionTransition(reported, change, now + repeat if repeat is not None else None)
 
 
-def _is_gone(previous: LedgerEntry, *, now: datetime, preferences: Preferences) -> _Step:
+def _evaluate_cleared(
+    previous: NotificationLedgerEntry, *, now: datetime, preferences: ReceiverPreferences
+) -> _ConditionTransition:
     if previous.reported_at is None:
-        return _Step(entry=None)
-    cleared_at = previous.gone_since or now
+        return _ConditionTransition(entry=None)
+    cleared_at = previous.cleared_at or now
     resolves_at = cleared_at + preferences.settle
     if now < resolves_at:
-        return _Step(replace(previous, gone_since=cleared_at), next_check_at=resolves_at)
-    return _Step(previous, ConditionChange.RESOLVED)
+        return _ConditionTransition(replace(previous, cleared_at=cleared_at), next_check_at=resolves_at)
+    return _ConditionTransition(previous, ConditionChange.RESOLVED)

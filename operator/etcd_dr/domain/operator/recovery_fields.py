@@ -7,16 +7,16 @@ from typing import Any
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field, field_validator
 from pydantic.alias_generators import to_camel
 
-from etcd_dr.domain.recovery.candidate import Way
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
 
 
-class _Fields(BaseModel):
+class _RecoveryResourceModel(BaseModel):
     """Base class for the parts of an EtcdRecovery resource, which are serialized with camelCase keys."""
 
     model_config = ConfigDict(frozen=True, alias_generator=to_camel, validate_by_name=True, serialize_by_alias=True)
 
 
-class PlanWords(_Fields):
+class RecoveryPlanSpec(_RecoveryResourceModel):
     """The spec fields that correspond to the options of `etcd-dr recover plan`."""
 
     way: str | None = None
@@ -35,41 +35,43 @@ class PlanWords(_Fields):
 
     @field_validator("way")
     @classmethod
-    def _is_way(cls, text: str | None) -> str | None:
-        if text is not None and text not in tuple(Way):
-            raise ValueError(f"must be one of: {', '.join(method for method in Way if method is not Way.NOTHING)}")
+    def _validate_method(cls, text: str | None) -> str | None:
+        if text is not None and text not in tuple(RecoveryMethod):
+            raise ValueError(
+                f"must be one of: {', '.join(method for method in RecoveryMethod if method is not RecoveryMethod.NOTHING)}"
+            )
         return text
 
 
-class RecoverySpec(PlanWords):
+class RecoverySpec(RecoveryPlanSpec):
     hold: bool = False
     approved: str = ""
     retry: int = 0
     abort: bool = False
 
     @property
-    def choice(self) -> dict[str, Any]:
+    def plan_options(self) -> dict[str, Any]:
         """The values of the fields that determine the recovery plan."""
-        return {name: getattr(self, name) for name in PlanWords.model_fields}
+        return {name: getattr(self, name) for name in RecoveryPlanSpec.model_fields}
 
 
-class ShownMember(_Fields):
+class RecoveryResourceMember(_RecoveryResourceModel):
     name: str
     verdict: str
     revision: int | None = None
     evidence: tuple[str, ...] = ()
 
 
-class ShownAssessment(_Fields):
+class RecoveryResourceAssessment(_RecoveryResourceModel):
     at: AwareDatetime
     quorum: str
     reason: str
     warnings: tuple[str, ...] = ()
-    members: tuple[ShownMember, ...] = ()
+    members: tuple[RecoveryResourceMember, ...] = ()
     notes: tuple[str, ...] = ()
 
 
-class ShownOption(_Fields):
+class RecoveryResourceOption(_RecoveryResourceModel):
     way: str
     summary: str
     recommended: bool = False
@@ -80,7 +82,7 @@ class ShownOption(_Fields):
     choose: str = ""
 
 
-class ShownPlan(_Fields):
+class RecoveryResourcePlan(_RecoveryResourceModel):
     digest: str
     recovery_id: str = Field(alias="recoveryID")
     made_at: AwareDatetime
@@ -92,14 +94,14 @@ class ShownPlan(_Fields):
     by_hand: tuple[str, ...] = ()
 
 
-class ShownStep(_Fields):
+class RecoveryResourceStep(_RecoveryResourceModel):
     title: str
     state: str
     node: str = ""
     seconds: float | None = None
 
 
-class ShownReport(_Fields):
+class RecoveryResourceReport(_RecoveryResourceModel):
     seconds: float | None = None
     lost: str = ""
     verified: str = ""
@@ -109,7 +111,7 @@ class ShownReport(_Fields):
     warnings: tuple[str, ...] = ()
 
 
-class RecoveryAnswer(_Fields):
+class RecoveryResourceDetails(_RecoveryResourceModel):
     """The status fields that are specific to an EtcdRecovery.
 
     `held` is True if the operator has blocked the StatefulSet's pods from being scheduled because of `spec.hold`.
@@ -117,17 +119,17 @@ class RecoveryAnswer(_Fields):
 
     next_step: str = ""
     held: bool = False
-    assessment: ShownAssessment | None = None
-    options: tuple[ShownOption, ...] = ()
-    plan: ShownPlan | None = None
+    assessment: RecoveryResourceAssessment | None = None
+    options: tuple[RecoveryResourceOption, ...] = ()
+    plan: RecoveryResourcePlan | None = None
     progress: str = ""
-    steps: tuple[ShownStep, ...] = ()
-    report: ShownReport | None = None
+    steps: tuple[RecoveryResourceStep, ...] = ()
+    report: RecoveryResourceReport | None = None
     observed_spec: RecoverySpec = RecoverySpec()
 
-    def replace(self, **changes: object) -> RecoveryAnswer:
+    def replace(self, **changes: object) -> RecoveryResourceDetails:
         return self.model_copy(update=changes)
 
-    def having_seen(self, **spec_fields: object) -> RecoveryAnswer:
+    def with_observed_spec(self, **spec_fields: object) -> RecoveryResourceDetails:
         """Return a copy that records the given spec values as already processed."""
         return self.replace(observed_spec=self.observed_spec.model_copy(update=spec_fields))

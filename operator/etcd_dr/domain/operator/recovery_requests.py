@@ -25,35 +25,41 @@ from typing import Any
 from pydantic.alias_generators import to_camel
 
 from etcd_dr.domain.operator.recovery_fields import (
-    PlanWords,
-    RecoveryAnswer,
+    RecoveryPlanSpec,
+    RecoveryResourceAssessment,
+    RecoveryResourceDetails,
+    RecoveryResourceMember,
+    RecoveryResourceOption,
+    RecoveryResourcePlan,
+    RecoveryResourceReport,
+    RecoveryResourceStep,
     RecoverySpec,
-    ShownAssessment,
-    ShownMember,
-    ShownOption,
-    ShownPlan,
-    ShownReport,
-    ShownStep,
 )
-from etcd_dr.domain.operator.requests import Condition, Request, RequestPhase, RequestStatus, reason_of
+from etcd_dr.domain.operator.requests import (
+    RequestCondition,
+    RequestPhase,
+    RequestResource,
+    RequestStatus,
+    condition_reason,
+)
 from etcd_dr.domain.recovery.assessment import Assessment
 from etcd_dr.domain.recovery.candidate import Candidate
-from etcd_dr.domain.recovery.histories import history_text
+from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry
 from etcd_dr.domain.recovery.losses import loss_label
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.report import RecoveryReport, found_loss
-from etcd_dr.domain.recovery.status import RecoveryStatus, WatchedRecovery, WatchedState
+from etcd_dr.domain.recovery.report import RecoveryReport, format_actual_loss
+from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState, RecoveryStatus
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint, hint_commands, hint_parts
 
-_PLAN_LIFE = timedelta(hours=1)
+_MAX_PLAN_AGE = timedelta(hours=1)
 """A plan expires because the data loss that it predicts keeps growing while the cluster accepts writes."""
-_OF_ONE_OPTION = ("way", "member", "volume", "snapshot", "at", "revision", "rollBack")
-_COMMAND = re.compile(r"etcd-dr recover (resume|abort) [\w-]+")
+_CANDIDATE_FIELDS = ("way", "member", "volume", "snapshot", "at", "revision", "rollBack")
+_RESUME_OR_ABORT_COMMAND = re.compile(r"etcd-dr recover (resume|abort) [\w-]+")
 
 
-class Move(Enum):
+class RecoveryRequestAction(Enum):
     """The operator's next action for an EtcdRecovery."""
 
     WAIT = auto()
@@ -69,100 +75,108 @@ class Move(Enum):
     """Mark a recovery that never started as aborted."""
 
 
-def spec_of(request: Request) -> RecoverySpec:
+def spec_of(request: RequestResource) -> RecoverySpec:
     return request.recovery_spec or RecoverySpec()
 
 
-def answer_of(request: Request) -> RecoveryAnswer:
-    return request.recovery or RecoveryAnswer()
+def details_of(request: RequestResource) -> RecoveryResourceDetails:
+    return request.recovery or RecoveryResourceDetails()
 
 
-def next_move(request: Request) -> Move:
+def next_recovery_action(request: RequestResource) -> RecoveryRequestAction:
     """Return the next action for a request that is not being processed. The values in a malformed spec are ignored."""
     spec = spec_of(request)
-    details = answer_of(request)
+    details = details_of(request)
     phase = request.phase
     observed = details.observed_spec
     is_valid = not request.malformed
-    if request.is_going:
-        return Move.WAIT
+    if request.is_terminating:
+        return RecoveryRequestAction.WAIT
     if phase in (RequestPhase.RUNNING, RequestPhase.FAILED):
         is_running = phase is RequestPhase.RUNNING
         wants_abort = spec.abort and not observed.abort
         wants_retry = spec.retry != observed.retry and not is_running
         if is_valid and (wants_abort or wants_retry):
-            return Move.RUN
-        return Move.CONTINUE if is_running else Move.WAIT
+            return RecoveryRequestAction.RUN
+        return RecoveryRequestAction.CONTINUE if is_running else RecoveryRequestAction.WAIT
     if is_valid and details.held and not spec.hold:
-        return Move.RELEASE
+        return RecoveryRequestAction.RELEASE
     if phase is not None and phase.is_final:
-        return Move.WAIT
+        return RecoveryRequestAction.WAIT
     if not is_valid:
-        return Move.WAIT if request.failure and request.failure.message == request.malformed else Move.ASSESS
+        return (
+            RecoveryRequestAction.WAIT
+            if request.failure and request.failure.message == request.malformed
+            else RecoveryRequestAction.ASSESS
+        )
     if spec.abort:
-        return Move.CLOSE
+        return RecoveryRequestAction.CLOSE
     return _next_approval_action(request)
 
 
-def _next_approval_action(request: Request) -> Move:
+def _next_approval_action(request: RequestResource) -> RecoveryRequestAction:
     """Return the next action for a valid request whose recovery has not started."""
     spec = spec_of(request)
-    details = answer_of(request)
+    details = details_of(request)
     observed = details.observed_spec
 
     is_assessed = request.phase in (RequestPhase.AWAITING_APPROVAL, RequestPhase.BLOCKED) and bool(details.next_step)
-    if not is_assessed or (spec.choice, spec.hold, spec.retry) != (observed.choice, observed.hold, observed.retry):
-        return Move.ASSESS
+    if not is_assessed or (spec.plan_options, spec.hold, spec.retry) != (
+        observed.plan_options,
+        observed.hold,
+        observed.retry,
+    ):
+        return RecoveryRequestAction.ASSESS
     if details.plan is None or spec.approved == observed.approved:
-        return Move.WAIT
-    return Move.RUN if spec.approved == details.plan.digest else Move.EXPLAIN
+        return RecoveryRequestAction.WAIT
+    return RecoveryRequestAction.RUN if spec.approved == details.plan.digest else RecoveryRequestAction.EXPLAIN
 
 
-def why_outdated(request: Request, plan: Plan | None, *, now: datetime) -> str:
+def outdated_plan_reason(request: RequestResource, plan: Plan | None, *, now: datetime) -> str:
     """Return the reason why an approved plan can no longer be started, or an empty string.
 
     This function does not check the cluster's state, which is verified when the recovery starts.
     """
     spec = spec_of(request)
-    observed = answer_of(request).observed_spec
+    observed = details_of(request).observed_spec
     if plan is None or str(plan.digest) != observed.approved:
         return "the approved plan is missing from the state directory"
-    if (spec.choice, spec.approved) != (observed.choice, observed.approved):
+    if (spec.plan_options, spec.approved) != (observed.plan_options, observed.approved):
         return "the spec was changed after the plan was approved"
-    if now - plan.made_at > _PLAN_LIFE:
+    if now - plan.made_at > _MAX_PLAN_AGE:
         return "the plan is more than an hour old and may underestimate the data loss"
     return ""
 
 
-def needs_word(entries: Sequence[JournalEntry]) -> JournalEntry | None:
+def find_blocking_entry(entries: Sequence[JournalEntry]) -> JournalEntry | None:
     """Return the journal entry at which the recovery failed or paused for a manual step, or None if it did neither."""
-    if entries and WatchedRecovery.of(entries, lock=None).state is WatchedState.FAILED:
+    if entries and MonitoredRecovery.of(entries, lock=None).state is MonitoredRecoveryState.FAILED:
         return next(entry for entry in reversed(entries) if entry.kind is EntryKind.FAILED)
     return entries[-1] if entries and entries[-1].kind is EntryKind.STOPPED and entries[-1].step else None
 
 
-def patch_command(request: Request, spec_fields: Mapping[str, object]) -> str:
+def patch_command(request: RequestResource, spec_fields: Mapping[str, object]) -> str:
     """Return the `kubectl patch` command that sets the given spec fields. A value of None removes the field."""
     body = shlex.quote(json.dumps({"spec": spec_fields}, separators=(",", ":")))
     return f"kubectl -n {request.namespace} patch etcdrecovery {request.name} --type merge -p {body}"
 
 
-def _retry_command(request: Request) -> str:
+def _retry_command(request: RequestResource) -> str:
     return patch_command(request, {"retry": spec_of(request).retry + 1})
 
 
-def _choosing(request: Request, candidate: Candidate) -> str:
+def _selection_command(request: RequestResource, candidate: Candidate) -> str:
     """Return the `kubectl patch` command that selects a recovery candidate.
 
     The patch converts the candidate's CLI flags to spec fields and clears the fields of any previous selection.
     """
     current_spec = spec_of(request).model_dump(exclude_defaults=True)
-    spec_fields: dict[str, Any] = {key: None for key in _OF_ONE_OPTION if key in current_spec}
+    spec_fields: dict[str, Any] = {key: None for key in _CANDIDATE_FIELDS if key in current_spec}
     for flag, *values in map(shlex.split, candidate.command.split(" --")[1:]):
         name = "way" if flag == "method" else flag.removeprefix("at-").replace("-", "_")
-        if name in PlanWords.model_fields:
+        if name in RecoveryPlanSpec.model_fields:
             key = to_camel(name)
-            default = PlanWords.model_fields[name].default
+            default = RecoveryPlanSpec.model_fields[name].default
             if default == ():
                 spec_fields[key] = [*(spec_fields.get(key, current_spec.get(key)) or ()), *values]
             elif not values:
@@ -174,15 +188,22 @@ def _choosing(request: Request, candidate: Candidate) -> str:
     return patch_command(request, spec_fields) if spec_fields and candidate.command else ""
 
 
-def assessed(request: Request, assessment: Assessment, candidates: Sequence[Candidate]) -> dict[str, object]:
+def assessment_fields(
+    request: RequestResource, assessment: Assessment, candidates: Sequence[Candidate]
+) -> dict[str, object]:
     """Return the status fields that report an assessment and the available recovery methods."""
-    assessment_status = ShownAssessment(
+    assessment_status = RecoveryResourceAssessment(
         at=assessment.assessed_at,
         quorum=assessment.quorum.value,
         reason=assessment.reason,
-        warnings=tuple(filter(None, dict.fromkeys((*assessment.urgent, assessment.dispute, history_text(assessment))))),
+        warnings=tuple(
+            filter(
+                None,
+                dict.fromkeys((*assessment.urgent_actions, assessment.data_conflict, describe_histories(assessment))),
+            )
+        ),
         members=tuple(
-            ShownMember(
+            RecoveryResourceMember(
                 name=member.name or member.node,
                 verdict=member.verdict.value,
                 revision=member.revision,
@@ -190,10 +211,10 @@ def assessed(request: Request, assessment: Assessment, candidates: Sequence[Cand
             )
             for member in assessment.members
         ),
-        notes=(*assessment.would_tell, *assessment.notes),
+        notes=(*assessment.diagnostic_steps, *assessment.notes),
     )
     options = tuple(
-        ShownOption(
+        RecoveryResourceOption(
             way=candidate.way.value,
             summary=candidate.summary,
             recommended=candidate.is_recommended,
@@ -201,50 +222,51 @@ def assessed(request: Request, assessment: Assessment, candidates: Sequence[Cand
             not_possible=candidate.obstacle,
             confirms=candidate.because,
             by_hand=candidate.manual_steps,
-            choose=_choosing(request, candidate),
+            choose=_selection_command(request, candidate),
         )
         for candidate in candidates
     )
     return {"assessment": assessment_status, "options": options}
 
 
-def planned(plan: Plan) -> dict[str, object]:
+def plan_fields(plan: Plan) -> dict[str, object]:
     """Return the status fields that describe a new plan."""
     chosen = plan.chosen
     discarded = (f"discarded changes: {line}" for line in (chosen.given_up.lines if chosen.given_up else ()))
     trusted = (f"snapshot {snapshot_id} has no trusted signature" for snapshot_id in plan.trusted_unsigned)
-    plan_status = ShownPlan(
+    plan_status = RecoveryResourcePlan(
         digest=str(plan.digest),
         recovery_id=plan.recovery_id,
         made_at=plan.made_at,
-        way=plan.way.value,
+        way=plan.method.value,
         summary=chosen.summary,
         loses=chosen.loss.text,
         effects=tuple(f"{effect.node}: {effect.effect}" for effect in chosen.effects),
         notes=(*chosen.reasons, *discarded, *trusted),
         by_hand=chosen.manual_steps,
     )
-    return {"plan": plan_status, **progressed(plan, ())}
+    return {"plan": plan_status, **progress_fields(plan, ())}
 
 
-def progressed(plan: Plan, entries: Sequence[JournalEntry]) -> dict[str, object]:
+def progress_fields(plan: Plan, entries: Sequence[JournalEntry]) -> dict[str, object]:
     """Return the status fields that report the progress of a plan."""
     status = RecoveryStatus.of(plan, entries)
     steps = tuple(
-        ShownStep(title=step.title, state=step.state, node=step.node, seconds=step.seconds) for step in status.steps
+        RecoveryResourceStep(title=step.title, state=step.state, node=step.node, seconds=step.seconds)
+        for step in status.steps
     )
     return {"steps": steps, "progress": f"{status.done_count}/{len(steps)}"}
 
 
-def reported(report: RecoveryReport, warnings: Sequence[str], *, is_finished: bool) -> ShownReport:
+def summarize_report(report: RecoveryReport, warnings: Sequence[str], *, is_finished: bool) -> RecoveryResourceReport:
     verification = report.verification if is_finished else {}
     verified = (
         f"HashKV {verification.get('hash')} on {verification.get('members')} "
         f"{'member' if verification.get('members') == 1 else 'members'} at revision {verification.get('revision')}"
     )
-    return ShownReport(
+    return RecoveryResourceReport(
         seconds=report.recovery_seconds,
-        lost=(found_loss(report) or report.planned_loss.text) if is_finished else "",
+        lost=(format_actual_loss(report) or report.planned_loss.text) if is_finished else "",
         verified=verified if verification.get("hash") is not None else "",
         still_out=report.still_out,
         set_aside=tuple(f"{node}: {path}" for node, path in sorted(report.set_aside.items())),
@@ -253,7 +275,9 @@ def reported(report: RecoveryReport, warnings: Sequence[str], *, is_finished: bo
     )
 
 
-def awaiting_approval(request: Request, details: RecoveryAnswer, *, is_new: bool) -> RequestStatus:
+def awaiting_approval_status(
+    request: RequestResource, details: RecoveryResourceDetails, *, is_new: bool
+) -> RequestStatus:
     """Return the status of a plan that awaits approval, with the reason why it is not approved yet."""
     approved_digest = spec_of(request).approved
     digest = details.plan.digest if details.plan else ""
@@ -271,26 +295,26 @@ def awaiting_approval(request: Request, details: RecoveryAnswer, *, is_new: bool
     approve = hint(
         "Review status.plan, then approve the plan:", ShellCommand(patch_command(request, {"approved": digest}))
     )
-    details = details.having_seen(approved=approved_digest).replace(next_step=approve)
-    approval = Condition("Approved", holds=False, reason=reason, message=message)
+    details = details.with_observed_spec(approved=approved_digest).replace(next_step=approve)
+    approval = RequestCondition("Approved", holds=False, reason=reason, message=message)
     return recovery_status(RequestPhase.AWAITING_APPROVAL, details, approval=approval)
 
 
-def blocked(request: Request, details: RecoveryAnswer, failure: Failure) -> RequestStatus:
+def blocked_status(request: RequestResource, details: RecoveryResourceDetails, failure: Failure) -> RequestStatus:
     """Return the status of a recovery that cannot start because it has no usable plan."""
     retry_hint = hint("To run the assessment again, run:", ShellCommand(_retry_command(request)))
     details = details.replace(plan=None, steps=(), progress="", next_step=hint(failure.next_step, retry_hint))
     return recovery_status(RequestPhase.BLOCKED, details, failure=replace(failure, next_step=""))
 
 
-def stopped(request: Request, details: RecoveryAnswer, failure: Failure) -> RequestStatus:
+def stopped_status(request: RequestResource, details: RecoveryResourceDetails, failure: Failure) -> RequestStatus:
     """Return the status of a started recovery that is paused until the user retries or aborts it."""
     retry = _retry_command(request)
     abort = patch_command(request, {"abort": True})
     is_aborting = details.observed_spec.abort
 
     def as_patch(part: str | ShellCommand) -> str | ShellCommand:
-        match = _COMMAND.fullmatch(part.text) if isinstance(part, ShellCommand) else None
+        match = _RESUME_OR_ABORT_COMMAND.fullmatch(part.text) if isinstance(part, ShellCommand) else None
         if match is None:
             return part
         return ShellCommand(abort if match[1] == "abort" and not is_aborting else retry)
@@ -300,12 +324,12 @@ def stopped(request: Request, details: RecoveryAnswer, failure: Failure) -> Requ
         next_step = hint(next_step, "To continue, run:", ShellCommand(retry))
         if not is_aborting:
             next_step = hint(next_step, "To abort the recovery instead, run:", ShellCommand(abort))
-    details = details.having_seen(retry=spec_of(request).retry).replace(next_step=next_step)
+    details = details.with_observed_spec(retry=spec_of(request).retry).replace(next_step=next_step)
     status = recovery_status(RequestPhase.FAILED, details, failure=replace(failure, next_step=""))
     return replace(status, claimed_by=request.claimed_by, started_at=request.started_at)
 
 
-def not_in_pods(cluster: str, *, at: datetime) -> RequestStatus:
+def unsupported_platform_status(cluster: str, *, at: datetime) -> RequestStatus:
     """Return the status that rejects a recovery because the Kubernetes API may depend on the etcd cluster."""
     message = (
         f"the etcd-dr operator cannot recover cluster {cluster}, because control_plane.platform is not set to pods. "
@@ -320,40 +344,46 @@ def not_in_pods(cluster: str, *, at: datetime) -> RequestStatus:
         ),
     )
     conditions = (
-        Condition("Accepted", holds=False, reason="NotInPods", message=message),
-        Condition("Failed", holds=True, reason="NotInPods", message=message),
+        RequestCondition("Accepted", holds=False, reason="NotInPods", message=message),
+        RequestCondition("Failed", holds=True, reason="NotInPods", message=message),
     )
-    details = RecoveryAnswer(next_step=failure.next_step)
+    details = RecoveryResourceDetails(next_step=failure.next_step)
     return RequestStatus(RequestPhase.REFUSED, conditions, finished_at=at, failure=failure, recovery=details)
 
 
 def recovery_status(
-    phase: RequestPhase, details: RecoveryAnswer, *, failure: Failure | None = None, approval: Condition | None = None
+    phase: RequestPhase,
+    details: RecoveryResourceDetails,
+    *,
+    failure: Failure | None = None,
+    approval: RequestCondition | None = None,
 ) -> RequestStatus:
     """Build a status and derive its Accepted, Planned, Approved, Recovered and Failed conditions from the phase."""
     return RequestStatus(
-        phase, tuple(_conditions(phase, details, failure, approval)), failure=failure, recovery=details
+        phase, tuple(_build_conditions(phase, details, failure, approval)), failure=failure, recovery=details
     )
 
 
-def _conditions(
-    phase: RequestPhase, details: RecoveryAnswer, failure: Failure | None, approval: Condition | None
-) -> Iterator[Condition]:
+def _build_conditions(
+    phase: RequestPhase, details: RecoveryResourceDetails, failure: Failure | None, approval: RequestCondition | None
+) -> Iterator[RequestCondition]:
     plan = details.plan
     phase_message = f"the recovery is in phase {phase.value}"
-    reason = reason_of(failure.code) if failure else phase.value
+    reason = condition_reason(failure.code) if failure else phase.value
     message = failure.message if failure else phase_message
-    yield Condition("Accepted", holds=True, reason="Admitted", message="the etcd cluster runs in pods")
+    yield RequestCondition("Accepted", holds=True, reason="Admitted", message="the etcd cluster runs in pods")
     if plan is None:
-        yield Condition("Planned", holds=False, reason=reason, message=message)
+        yield RequestCondition("Planned", holds=False, reason=reason, message=message)
     else:
         summary = f"{plan.summary}. Data loss: {loss_label(plan.loses)}"
-        yield Condition("Planned", holds=True, reason=reason_of(plan.way), message=summary)
-        yield approval or Condition(
+        yield RequestCondition("Planned", holds=True, reason=condition_reason(plan.way), message=summary)
+        yield approval or RequestCondition(
             "Approved", holds=True, reason="Approved", message=f"plan {plan.digest} is approved"
         )
-    yield Condition("Recovered", holds=phase is RequestPhase.COMPLETED, reason=phase.value, message=phase_message)
+    yield RequestCondition(
+        "Recovered", holds=phase is RequestPhase.COMPLETED, reason=phase.value, message=phase_message
+    )
     if phase is RequestPhase.FAILED:
-        yield Condition("Failed", holds=True, reason=reason, message=message)
+        yield RequestCondition("Failed", holds=True, reason=reason, message=message)
     else:
-        yield Condition("Failed", holds=False, reason=phase.value, message=phase_message)
+        yield RequestCondition("Failed", holds=False, reason=phase.value, message=phase_message)

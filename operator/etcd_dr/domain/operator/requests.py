@@ -19,22 +19,22 @@ from datetime import UTC, datetime, timedelta
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.proof import DrillCheck, DrillRecord, Proof, ProofResult
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import DrillCheck, DrillRecord, Verification, VerificationResult
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.operator.recovery_fields import RecoveryAnswer, RecoverySpec
+    from etcd_dr.domain.operator.recovery_fields import RecoveryResourceDetails, RecoverySpec
 
 NO_CAUTION = "none"
 """An explicit value, because API servers up to 1.20 keep a status field that a later apply omits."""
 UID_LABEL = "request-uid"
 """The manifest label that links a snapshot to the request that created it."""
-_MOST_CHECKS = 32
-_DETAIL_LIMIT = 400
-_WORDS = {True: "passed", False: "failed", None: "inconclusive"}
+_MAX_CHECKS = 32
+_MAX_DETAIL_LENGTH = 400
+_CHECK_RESULTS = {True: "passed", False: "failed", None: "inconclusive"}
 INTERRUPTED = Failure(
     "interrupted",
     "the operator stopped while it was processing the request and did not record a result",
@@ -44,7 +44,7 @@ INTERRUPTED = Failure(
         "Then create the request again with a different name.",
     ),
 )
-_WRITTEN_WITHIN = timedelta(minutes=1)  # creating a record takes two API calls, and the watch lags
+_NEW_RECORD_GRACE = timedelta(minutes=1)  # creating a record takes two API calls, and the watch lags
 
 
 class RequestKind(StrEnum):
@@ -75,7 +75,7 @@ class RequestPhase(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Condition:
+class RequestCondition:
     """A Kubernetes status condition. `holds` is None for the status Unknown, and `reason` is a CamelCase identifier."""
 
     name: str
@@ -85,7 +85,7 @@ class Condition:
 
 
 @dataclass(frozen=True, slots=True)
-class ProofLine:
+class RequestCheckSummary:
     """A summary of one verification result or drill check."""
 
     name: str
@@ -95,7 +95,7 @@ class ProofLine:
 
 
 @dataclass(frozen=True, slots=True)
-class SnapshotAnswer:
+class SnapshotRequestResult:
     """The status fields that describe a snapshot.
 
     `proven` is the highest verification level, or one of `no`, `damaged` and `unsigned`.
@@ -109,20 +109,20 @@ class SnapshotAnswer:
     store: str
     proven: str
     is_pinned: bool
-    proofs: tuple[ProofLine, ...]
+    proofs: tuple[RequestCheckSummary, ...]
     caution: str = NO_CAUTION
     """A value of CautionKind, or NO_CAUTION."""
 
 
 @dataclass(frozen=True, slots=True)
-class DrillAnswer:
+class DrillRequestResult:
     """The status fields that describe a drill. `rto_seconds` is None if the drill did not run every phase."""
 
     snapshot_id: str
     result: str
     rto_seconds: float | None
     objective_seconds: float | None
-    checks: tuple[ProofLine, ...]
+    checks: tuple[RequestCheckSummary, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,17 +130,17 @@ class RequestStatus:
     """The status of a request. `claimed_by` identifies the process that runs the request."""
 
     phase: RequestPhase
-    conditions: tuple[Condition, ...] = ()
+    conditions: tuple[RequestCondition, ...] = ()
     claimed_by: str = ""
     started_at: datetime | None = None
     finished_at: datetime | None = None
-    answer: SnapshotAnswer | DrillAnswer | None = None
+    result: SnapshotRequestResult | DrillRequestResult | None = None
     failure: Failure | None = None
-    recovery: RecoveryAnswer | None = None
+    recovery: RecoveryResourceDetails | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class RequestOrder:
+class RequestSpec:
     """The parameters of a request.
 
     If `name` is empty, a name is generated. `selector` chooses the snapshot for a drill. An empty `selector` and a
@@ -157,7 +157,7 @@ class RequestOrder:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Request(RequestOrder):
+class RequestResource(RequestSpec):
     """A request as it was last read from the Kubernetes API.
 
     `version` is the resource version, which changes with every write. `malformed` contains the parse error if the
@@ -171,15 +171,15 @@ class Request(RequestOrder):
     claimed_by: str = ""
     started_at: datetime | None = None
     finished_at: datetime | None = None
-    answer: SnapshotAnswer | DrillAnswer | None = None
+    result: SnapshotRequestResult | DrillRequestResult | None = None
     failure: Failure | None = None
     namespace: str = ""
     recovery_spec: RecoverySpec | None = None
-    recovery: RecoveryAnswer | None = None
+    recovery: RecoveryResourceDetails | None = None
     is_record: bool = False
-    is_going: bool = False
+    is_terminating: bool = False
     malformed: str = ""
-    seen: object = field(default=None, compare=False, repr=False)
+    adapter_data: object = field(default=None, compare=False, repr=False)
     """Opaque data for the Kubernetes adapter, such as the transition times of the conditions."""
 
 
@@ -192,7 +192,7 @@ class RequestAction(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Decision:
+class RequestDecision:
     """The action to take for a request, with the reason if the request is rejected.
 
     The action `SETTLE` determines the outcome of a request that another process claimed but did not finish.
@@ -203,35 +203,41 @@ class Decision:
     message: str = ""
 
 
-_LEAVE = Decision(RequestAction.LEAVE)
+_LEAVE = RequestDecision(RequestAction.LEAVE)
 
 
-def decide(
-    request: Request, *, now: datetime, clusters: Collection[str], me: str, held: Collection[str], ttl: timedelta
-) -> Decision:
+def decide_request_action(
+    request: RequestResource,
+    *,
+    now: datetime,
+    clusters: Collection[str],
+    me: str,
+    active_uids: Collection[str],
+    ttl: timedelta,
+) -> RequestDecision:
     """Decide how to handle a request.
 
     `me` is the name of this process, and `active_uids` identifies the requests that it is already processing.
     """
-    if request.is_record or request.is_going or request.uid in held:
+    if request.is_record or request.is_terminating or request.uid in active_uids:
         return _LEAVE
     if request.phase is not None and request.phase.is_final:
-        expires_at = due_to_go_at(request, ttl=ttl)
-        return Decision(RequestAction.REMOVE) if expires_at is not None and expires_at <= now else _LEAVE
+        expires_at = request_expiry(request, ttl=ttl)
+        return RequestDecision(RequestAction.REMOVE) if expires_at is not None and expires_at <= now else _LEAVE
     # If this process holds the claim, the response to the claim was lost and no work started, so the request can run.
     if request.phase is RequestPhase.RUNNING and request.claimed_by != me:
-        return Decision(RequestAction.SETTLE)
+        return RequestDecision(RequestAction.SETTLE)
     if request.malformed:
-        return Decision(RequestAction.REFUSE, "InvalidSpec", request.malformed)
+        return RequestDecision(RequestAction.REFUSE, "InvalidSpec", request.malformed)
     if request.cluster not in clusters:
         cluster_names = ", ".join(sorted(clusters))
-        return Decision(
+        return RequestDecision(
             RequestAction.REFUSE, "UnknownCluster", f"unknown cluster; this operator manages: {cluster_names}"
         )
-    return Decision(RequestAction.RUN)
+    return RequestDecision(RequestAction.RUN)
 
 
-def due_to_go_at(request: Request, *, ttl: timedelta) -> datetime | None:
+def request_expiry(request: RequestResource, *, ttl: timedelta) -> datetime | None:
     """Return when a finished request's TTL expires, or None for an unfinished request or a record."""
     if request.is_record or request.phase is None or not request.phase.is_final or request.finished_at is None:
         return None
@@ -243,29 +249,29 @@ class RecordChanges:
     """The records to write (newest first), the records to delete, and the requests whose status is outdated."""
 
     to_put: tuple[Snapshot, ...] = ()
-    to_delete: tuple[Request, ...] = ()
-    to_refresh: tuple[tuple[Request, Snapshot], ...] = ()
+    to_delete: tuple[RequestResource, ...] = ()
+    to_refresh: tuple[tuple[RequestResource, Snapshot], ...] = ()
 
 
 def plan_records(
-    catalogue: Catalogue, resources: Iterable[Request], *, store: str, limit: int, now: datetime
+    catalog: Catalog, resources: Iterable[RequestResource], *, store: str, limit: int, now: datetime
 ) -> RecordChanges:
     """Return the changes that synchronize a cluster's EtcdSnapshot resources with its catalog.
 
     Resources that belong to other clusters are ignored.
     """
-    cluster_resources = [resource for resource in resources if resource.cluster == catalogue.cluster]
+    cluster_resources = [resource for resource in resources if resource.cluster == catalog.cluster]
     request_uids = {resource.uid for resource in cluster_resources if not resource.is_record}
-    newest = reversed(catalogue.everything[-limit:] if limit else ())
+    newest = reversed(catalog.all_snapshots[-limit:] if limit else ())
     wanted = {
         str(snapshot.id): snapshot for snapshot in newest if snapshot.summary.labels.get(UID_LABEL) not in request_uids
     }
     records = {_snapshot_id(resource): resource for resource in cluster_resources if resource.is_record}
 
-    def should_keep(record: Request) -> bool:
+    def should_keep(record: RequestResource) -> bool:
         """Return whether the record is needed and is not a duplicate. A record without a status gets a grace period."""
-        if record.answer is None:
-            return now - record.created_at < _WRITTEN_WITHIN
+        if record.result is None:
+            return now - record.created_at < _NEW_RECORD_GRACE
         return _snapshot_id(record) in wanted and records[_snapshot_id(record)].uid == record.uid
 
     return RecordChanges(
@@ -273,41 +279,43 @@ def plan_records(
             snapshot
             for snapshot_id, snapshot in wanted.items()
             if snapshot_id not in records
-            or records[snapshot_id].answer != snapshot_answer(snapshot, store=store, catalogue=catalogue)
+            or records[snapshot_id].result != build_snapshot_result(snapshot, store=store, catalog=catalog)
         ),
         to_delete=tuple(resource for resource in cluster_resources if resource.is_record and not should_keep(resource)),
-        to_refresh=tuple(_outdated(catalogue, cluster_resources, store=store)),
+        to_refresh=tuple(_find_outdated_requests(catalog, cluster_resources, store=store)),
     )
 
 
-def _outdated(catalogue: Catalogue, requests: Iterable[Request], *, store: str) -> Iterator[tuple[Request, Snapshot]]:
+def _find_outdated_requests(
+    catalog: Catalog, requests: Iterable[RequestResource], *, store: str
+) -> Iterator[tuple[RequestResource, Snapshot]]:
     """Yield each completed request whose status no longer matches its snapshot, together with that snapshot."""
-    by_id = {str(snapshot.id): snapshot for snapshot in catalogue.everything}
+    by_id = {str(snapshot.id): snapshot for snapshot in catalog.all_snapshots}
     for request in requests:
         if request.is_record or request.phase is not RequestPhase.COMPLETED:
             continue
         snapshot = by_id.get(_snapshot_id(request))
-        if snapshot is not None and request.answer != snapshot_answer(snapshot, store=store, catalogue=catalogue):
+        if snapshot is not None and request.result != build_snapshot_result(snapshot, store=store, catalog=catalog):
             yield request, snapshot
 
 
-def _snapshot_id(request: Request) -> str:
-    return request.answer.snapshot_id if isinstance(request.answer, SnapshotAnswer) else ""
+def _snapshot_id(request: RequestResource) -> str:
+    return request.result.snapshot_id if isinstance(request.result, SnapshotRequestResult) else ""
 
 
-def running(*, claimed_by: str, at: datetime) -> RequestStatus:
+def running_status(*, claimed_by: str, at: datetime) -> RequestStatus:
     """Return the status that claims a request."""
-    return RequestStatus(RequestPhase.RUNNING, (_admitted(claimed_by),), claimed_by=claimed_by, started_at=at)
+    return RequestStatus(RequestPhase.RUNNING, (_accepted_condition(claimed_by),), claimed_by=claimed_by, started_at=at)
 
 
-def given_back(*, message: str) -> RequestStatus:
+def released_status(*, message: str) -> RequestStatus:
     """Return the status that releases a claimed request so that another process can retry it."""
     return RequestStatus(
-        RequestPhase.PENDING, (Condition("Accepted", holds=None, reason="OperatorStopped", message=message),)
+        RequestPhase.PENDING, (RequestCondition("Accepted", holds=None, reason="OperatorStopped", message=message),)
     )
 
 
-def refused(*, reason: str, message: str, at: datetime) -> RequestStatus:
+def rejected_status(*, reason: str, message: str, at: datetime) -> RequestStatus:
     """Return the status that permanently rejects a request."""
     failure = Failure(
         "request.refused",
@@ -315,48 +323,52 @@ def refused(*, reason: str, message: str, at: datetime) -> RequestStatus:
         "Requests are immutable. Delete this request and recreate it with a corrected spec.",
     )
     conditions = (
-        Condition("Accepted", holds=False, reason=reason, message=message),
-        Condition("Failed", holds=True, reason=reason, message=message),
+        RequestCondition("Accepted", holds=False, reason=reason, message=message),
+        RequestCondition("Failed", holds=True, reason=reason, message=message),
     )
     return RequestStatus(RequestPhase.REFUSED, conditions, finished_at=at, failure=failure)
 
 
-def failed(request: Request, failure: Failure, *, at: datetime) -> RequestStatus:
+def failed_status(request: RequestResource, failure: Failure, *, at: datetime) -> RequestStatus:
     """Return the status of a request that started and then failed."""
-    reason = reason_of(failure.code)
+    reason = condition_reason(failure.code)
     condition_name = "Stored" if request.kind is RequestKind.SNAPSHOT else "Passed"
     conditions = (
-        _admitted(request.claimed_by),
-        Condition(condition_name, holds=False, reason=reason, message=failure.message),
-        Condition("Failed", holds=True, reason=reason, message=failure.message),
+        _accepted_condition(request.claimed_by),
+        RequestCondition(condition_name, holds=False, reason=reason, message=failure.message),
+        RequestCondition("Failed", holds=True, reason=reason, message=failure.message),
     )
-    return _ended(request, RequestPhase.FAILED, conditions, at=at, failure=failure)
+    return _final_status(request, RequestPhase.FAILED, conditions, at=at, failure=failure)
 
 
-def snapshot_completed(
-    request: Request, snapshot: Snapshot, *, store: str, at: datetime, catalogue: Catalogue | None = None
+def snapshot_completed_status(
+    request: RequestResource, snapshot: Snapshot, *, store: str, at: datetime, catalog: Catalog | None = None
 ) -> RequestStatus:
     """Return the status of a request whose snapshot was stored, whether or not it passed verification."""
-    conditions = (_admitted(request.claimed_by), *_stored_and_proven(snapshot, store=store), _not_failed())
-    result = snapshot_answer(snapshot, store=store, catalogue=catalogue)
-    return _ended(request, RequestPhase.COMPLETED, conditions, at=at, answer=result)
+    conditions = (
+        _accepted_condition(request.claimed_by),
+        *_snapshot_conditions(snapshot, store=store),
+        _not_failed_condition(),
+    )
+    result = build_snapshot_result(snapshot, store=store, catalog=catalog)
+    return _final_status(request, RequestPhase.COMPLETED, conditions, at=at, result=result)
 
 
-def recorded(snapshot: Snapshot, *, store: str, catalogue: Catalogue | None = None) -> RequestStatus:
+def snapshot_record_status(snapshot: Snapshot, *, store: str, catalog: Catalog | None = None) -> RequestStatus:
     """Return the status of a record that mirrors a stored snapshot."""
     return RequestStatus(
         RequestPhase.COMPLETED,
-        _stored_and_proven(snapshot, store=store),
+        _snapshot_conditions(snapshot, store=store),
         finished_at=snapshot.summary.finished_at,
-        answer=snapshot_answer(snapshot, store=store, catalogue=catalogue),
+        result=build_snapshot_result(snapshot, store=store, catalog=catalog),
     )
 
 
-def drill_completed(
-    request: Request,
+def drill_completed_status(
+    request: RequestResource,
     snapshot: Snapshot,
     *,
-    proof: Proof,
+    verification: Verification,
     record: DrillRecord,
     checks: Sequence[DrillCheck],
     at: datetime,
@@ -366,47 +378,51 @@ def drill_completed(
 
     If the result could not be saved in the store, `not_recorded` gives the reason.
     """
-    passed = {ProofResult.PASSED: True, ProofResult.FAILED: False}.get(proof.result)
+    passed = {VerificationResult.PASSED: True, VerificationResult.FAILED: False}.get(verification.result)
     message = (
-        f"the result could not be saved in the store ({not_recorded}): {proof.detail}" if not_recorded else proof.detail
+        f"the result could not be saved in the store ({not_recorded}): {verification.detail}"
+        if not_recorded
+        else verification.detail
     )
     conditions = (
-        _admitted(request.claimed_by),
-        Condition("Passed", holds=passed, reason=proof.result.value.capitalize(), message=message[:_DETAIL_LIMIT]),
-        _not_failed(),
+        _accepted_condition(request.claimed_by),
+        RequestCondition(
+            "Passed", holds=passed, reason=verification.result.value.capitalize(), message=message[:_MAX_DETAIL_LENGTH]
+        ),
+        _not_failed_condition(),
     )
-    result = DrillAnswer(
+    result = DrillRequestResult(
         snapshot_id=str(snapshot.id),
-        result=proof.result.value,
+        result=verification.result.value,
         rto_seconds=record.rto_seconds,
         objective_seconds=record.objective_seconds,
         checks=tuple(
-            ProofLine(check.name, _WORDS[check.passed], detail=check.detail[:_DETAIL_LIMIT])
-            for check in checks[:_MOST_CHECKS]
+            RequestCheckSummary(check.name, _CHECK_RESULTS[check.passed], detail=check.detail[:_MAX_DETAIL_LENGTH])
+            for check in checks[:_MAX_CHECKS]
         ),
     )
-    return _ended(request, RequestPhase.COMPLETED, conditions, at=at, answer=result)
+    return _final_status(request, RequestPhase.COMPLETED, conditions, at=at, result=result)
 
 
-def snapshot_answer(snapshot: Snapshot, *, store: str, catalogue: Catalogue | None = None) -> SnapshotAnswer:
-    """Return the status fields of a stored snapshot. A caution is included only if `catalogue` is given."""
-    caution = catalogue.cautions.get(snapshot.summary.id) if catalogue is not None else None
-    newest = snapshot.newest_proofs
-    return SnapshotAnswer(
+def build_snapshot_result(snapshot: Snapshot, *, store: str, catalog: Catalog | None = None) -> SnapshotRequestResult:
+    """Return the status fields of a stored snapshot. A caution is included only if `catalog` is given."""
+    caution = catalog.cautions.get(snapshot.summary.id) if catalog is not None else None
+    newest = snapshot.newest_verifications
+    return SnapshotRequestResult(
         snapshot_id=str(snapshot.id),
-        taken_at=_whole_seconds(snapshot.taken_at),
+        taken_at=_truncate_to_seconds(snapshot.taken_at),
         revision=snapshot.summary.revision,
         size_bytes=snapshot.summary.database_bytes,
         stored_bytes=snapshot.stored_bytes,
         store=store,
-        proven=_proven_word(snapshot),
+        proven=_verification_label(snapshot),
         is_pinned=snapshot.is_pinned,
         proofs=tuple(
-            ProofLine(
+            RequestCheckSummary(
                 verification.level.value,
                 verification.result.value,
-                _whole_seconds(verification.at),
-                verification.detail[:_DETAIL_LIMIT],
+                _truncate_to_seconds(verification.at),
+                verification.detail[:_MAX_DETAIL_LENGTH],
             )
             for verification in sorted(newest.values(), key=lambda verification: verification.level.rank)
         ),
@@ -414,63 +430,65 @@ def snapshot_answer(snapshot: Snapshot, *, store: str, catalogue: Catalogue | No
     )
 
 
-def _proven_word(snapshot: Snapshot) -> str:
-    if not snapshot.vouching.is_enough:
+def _verification_label(snapshot: Snapshot) -> str:
+    if not snapshot.signature.is_acceptable:
         return "unsigned"
     if snapshot.is_damaged:
         return "damaged"
     return snapshot.level.value if snapshot.level else "no"
 
 
-def reason_of(code: str) -> str:
+def condition_reason(code: str) -> str:
     """Convert an error code to a condition reason, such as `etcd.no_usable_member` to `EtcdNoUsableMember`."""
     return "".join(part.capitalize() for part in code.replace(".", "_").split("_"))
 
 
-def _stored_and_proven(snapshot: Snapshot, *, store: str) -> tuple[Condition, Condition]:
+def _snapshot_conditions(snapshot: Snapshot, *, store: str) -> tuple[RequestCondition, RequestCondition]:
     level = snapshot.level
-    if not snapshot.vouching.is_enough:
-        message = f"the snapshot has no trusted signature: {snapshot.vouching.summary}"
-        verified = Condition("Proven", holds=False, reason="NotVouchedFor", message=message[:_DETAIL_LIMIT])
-    elif snapshot.is_proven and level is not None:
-        verified = Condition(
+    if not snapshot.signature.is_acceptable:
+        message = f"the snapshot has no trusted signature: {snapshot.signature.summary}"
+        verified = RequestCondition("Proven", holds=False, reason="NotVouchedFor", message=message[:_MAX_DETAIL_LENGTH])
+    elif snapshot.is_verified and level is not None:
+        verified = RequestCondition(
             "Proven", holds=True, reason=level.value.capitalize(), message=f"verification level: {level.value}"
         )
     elif snapshot.is_damaged:
-        verified = Condition("Proven", holds=False, reason="Damaged", message=snapshot.damage[:_DETAIL_LIMIT])
+        verified = RequestCondition(
+            "Proven", holds=False, reason="Damaged", message=snapshot.damage[:_MAX_DETAIL_LENGTH]
+        )
     else:
-        verified = Condition(
+        verified = RequestCondition(
             "Proven",
             holds=False,
             reason="NotProven",
             message="the integrity of the stored snapshot has not been verified",
         )
-    stored = Condition(
+    stored = RequestCondition(
         "Stored", holds=True, reason="Committed", message=f"snapshot {snapshot.id} was saved to store {store}"
     )
     return stored, verified
 
 
-def _admitted(by: str) -> Condition:
-    return Condition("Accepted", holds=True, reason="Admitted", message=f"accepted by {by or 'an operator'}")
+def _accepted_condition(by: str) -> RequestCondition:
+    return RequestCondition("Accepted", holds=True, reason="Admitted", message=f"accepted by {by or 'an operator'}")
 
 
-def _not_failed() -> Condition:
-    return Condition("Failed", holds=False, reason="Completed", message="the request completed")
+def _not_failed_condition() -> RequestCondition:
+    return RequestCondition("Failed", holds=False, reason="Completed", message="the request completed")
 
 
-def _ended(
-    request: Request,
+def _final_status(
+    request: RequestResource,
     phase: RequestPhase,
-    conditions: tuple[Condition, ...],
+    conditions: tuple[RequestCondition, ...],
     *,
     at: datetime,
-    answer: SnapshotAnswer | DrillAnswer | None = None,
+    result: SnapshotRequestResult | DrillRequestResult | None = None,
     failure: Failure | None = None,
 ) -> RequestStatus:
-    return RequestStatus(phase, conditions, request.claimed_by, request.started_at, at, answer, failure)
+    return RequestStatus(phase, conditions, request.claimed_by, request.started_at, at, result, failure)
 
 
-def _whole_seconds(timestamp: datetime) -> datetime:
+def _truncate_to_seconds(timestamp: datetime) -> datetime:
     """Truncate a timestamp to the precision of the Kubernetes API, so that it equals the value that is read back."""
     return timestamp.astimezone(UTC).replace(microsecond=0)

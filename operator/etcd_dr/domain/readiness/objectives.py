@@ -18,16 +18,16 @@ from enum import StrEnum
 from functools import partial
 from statistics import median
 
-from etcd_dr.domain.changes.recording import KnownChanges
-from etcd_dr.domain.clock_skew import COMPARE_CLOCKS, ahead_words, time_since
-from etcd_dr.domain.readiness.rpo_history import Past, RpoHistory, point_of, rpo_history
+from etcd_dr.domain.changes.recording import ChangeLogStatus
+from etcd_dr.domain.clock_skew import CHECK_CLOCKS_HINT, describe_future_time, time_since
+from etcd_dr.domain.readiness.rpo_history import RpoEvidence, RpoHistory, compute_rpo_history, snapshot_timing
 from etcd_dr.domain.retention.policy import RetentionPolicy
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.judgement import SEE_THE_OTHER_TOOL
-from etcd_dr.domain.snapshots.proof import RECOVERY_PHASES, DrillRecord
-from etcd_dr.domain.snapshots.restore_rates import Rates
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.evaluation import EXTERNAL_TOOL_HINT
+from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import exceeding_duration, for_count, long_duration
+from etcd_dr.domain.snapshots.verification import RECOVERY_PHASES, DrillRecord
+from etcd_dr.domain.text import format_duration_over_limit, format_prose_duration, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
 AT_RISK_SHARE = 0.8
@@ -35,16 +35,20 @@ AT_RISK_SHARE = 0.8
 RECORD_CHANGES = "changes: {enabled: true}"
 """The configuration line that enables the change log, which reduces potential data loss to seconds."""
 
-_RECENT = 5
+_DURATION_SAMPLE_COUNT = 5
 _SNAPSHOT_NOW = hint("Take a snapshot now:", ShellCommand("etcd-dr snapshot save"))
 _SNAPSHOT_IN_TIME = hint(
     "Take a snapshot before the RPO is exceeded:",
     ShellCommand("etcd-dr snapshot save"),
     "If this warning appears every day, set a more frequent schedule in schedule.cron.",
 )
-_SCHEDULE_DOES_NOT = hint("Then find out why scheduled snapshots are not being taken:", ShellCommand("etcd-dr health"))
-_LOG_DOES_NOT = hint(_SNAPSHOT_NOW, "Then find out why changes are not being recorded:", ShellCommand("etcd-dr health"))
-_RECORD_OFTEN = "Set changes.interval to a value shorter than objectives.rpo."
+_CHECK_SCHEDULE_HINT = hint(
+    "Then find out why scheduled snapshots are not being taken:", ShellCommand("etcd-dr health")
+)
+_CHECK_RECORDING_HINT = hint(
+    _SNAPSHOT_NOW, "Then find out why changes are not being recorded:", ShellCommand("etcd-dr health")
+)
+_SHORTEN_INTERVAL_HINT = "Set changes.interval to a value shorter than objectives.rpo."
 _DRILL_NOW = hint("Run a drill to measure how long each phase takes:", ShellCommand("etcd-dr drill run"))
 _PHASES_WITHOUT_FETCHING = frozenset(RECOVERY_PHASES) - {"fetching"}
 
@@ -65,7 +69,7 @@ class ObjectiveStatus(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Outlook:
+class ScheduleForecast:
     """The state of the snapshot schedule, used to forecast RPO breaches.
 
     `next_start_at` is the time of the next run or retry. `longest_gap` is the longest interval between runs, including
@@ -75,11 +79,11 @@ class Outlook:
     next_start_at: datetime | None = None
     longest_gap: timedelta | None = None
     failures: int = 0
-    is_watched: bool = False
+    is_external: bool = False
 
-    def step(self, taking_one: str) -> str:
+    def snapshot_hint(self, default_hint: str) -> str:
         """Return `default_hint`, or a hint to check the external tool if that tool takes the snapshots."""
-        return SEE_THE_OTHER_TOOL if self.is_watched else taking_one
+        return EXTERNAL_TOOL_HINT if self.is_external else default_hint
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,56 +108,60 @@ class RpoStatus:
     age: timedelta | None = None
     projected: timedelta | None = None
     breaks_at: datetime | None = None
-    schedule_takes: timedelta | None = None
+    max_scheduled_loss: timedelta | None = None
     covered_until: datetime | None = None
 
     @property
     def schedule_is_too_slow(self) -> bool:
         """Whether the schedule would breach the RPO even if every run succeeded."""
-        return self.objective is not None and self.schedule_takes is not None and self.schedule_takes > self.objective
+        return (
+            self.objective is not None
+            and self.max_scheduled_loss is not None
+            and self.max_scheduled_loss > self.objective
+        )
 
 
-def judge_rpo(
-    catalogue: Catalogue,
+def evaluate_rpo(
+    catalog: Catalog,
     objective: timedelta | None,
     *,
     now: datetime,
-    outlook: Outlook | None = None,
-    watching_since: datetime | None = None,
-    changes: KnownChanges | None = None,
+    outlook: ScheduleForecast | None = None,
+    monitored_since: datetime | None = None,
+    changes: ChangeLogStatus | None = None,
 ) -> RpoStatus:
     """Evaluate the current potential data loss against the RPO.
 
     `monitored_since` is when the first snapshot was due, if known. A store without a verified snapshot breaches the RPO
     only once `objective` has elapsed since then, so that a new installation does not trigger an alert.
     """
-    schedule = outlook or Outlook()
-    newest = catalogue.newest_proven
-    duration = _snapshot_takes(catalogue)
+    schedule = outlook or ScheduleForecast()
+    newest = catalog.newest_verified
+    duration = _typical_snapshot_duration(catalog)
     max_scheduled_loss = schedule.longest_gap + duration if schedule.longest_gap is not None else None
-    if changes is not None and changes.terms.is_enabled:
-        max_scheduled_loss = changes.terms.interval  # the `changes.stopped` finding reports a stalled recording
-    build_status = partial(RpoStatus, objective=objective, schedule_takes=max_scheduled_loss)
+    if changes is not None and changes.settings.is_enabled:
+        max_scheduled_loss = changes.settings.interval  # the `changes.stopped` finding reports a stalled recording
+    build_status = partial(RpoStatus, objective=objective, max_scheduled_loss=max_scheduled_loss)
     if newest is None:
-        monitored_for = time_since(watching_since, now=now) if watching_since is not None else None
+        monitored_for = time_since(monitored_since, now=now) if monitored_since is not None else None
         is_new = objective is None or monitored_for is None or monitored_for <= objective
         status = ObjectiveStatus.AT_RISK if is_new else ObjectiveStatus.BROKEN
         return build_status(
             ObjectiveStatus.UNSET if objective is None else status,
             "there is no verified snapshot, so all data would be lost",
-            schedule.step(
-                hint(_SNAPSHOT_NOW, _SCHEDULE_DOES_NOT if max_scheduled_loss is not None and not is_new else "")
+            schedule.snapshot_hint(
+                hint(_SNAPSHOT_NOW, _CHECK_SCHEDULE_HINT if max_scheduled_loss is not None and not is_new else "")
             ),
         )
     build_status = partial(build_status, snapshot_id=str(newest.id), taken_at=newest.taken_at)
     age = time_since(newest.taken_at, now=now)
     if age is None:
         status = ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.UNKNOWN
-        clock_skew = ahead_words(newest.taken_at, now=now)
+        clock_skew = describe_future_time(newest.taken_at, now=now)
         return build_status(
             status,
             f"cannot determine the potential data loss, because the newest verified snapshot is dated {clock_skew}",
-            COMPARE_CLOCKS,
+            CHECK_CLOCKS_HINT,
         )
 
     ready_at = max(schedule.next_start_at, now) + duration if schedule.next_start_at is not None else None
@@ -161,43 +169,47 @@ def judge_rpo(
     log = None
     if changes is not None and not changes.is_ahead and changes.covered_until and changes.covered_until > until:
         log = changes
-        until = changes.times[-1].until
+        until = changes.windows[-1].until
         age = changes.age or timedelta(0)
         build_status = partial(
-            build_status, covered_until=until, schedule_takes=max_scheduled_loss if log.terms.is_enabled else None
+            build_status,
+            covered_until=until,
+            max_scheduled_loss=max_scheduled_loss if log.settings.is_enabled else None,
         )
     projected = ready_at - until if ready_at is not None else None
-    if changes is not None and (log.goes_on if log is not None else changes.begins_behind(newest)):
-        projected = max(age, changes.terms.interval)
-    if log is not None and log.goes_on and objective is not None:
-        status, reason = _recorded_status(log, age, objective)
+    if changes is not None and (log.is_active if log is not None else changes.is_starting_from(newest)):
+        projected = max(age, changes.settings.interval)
+    if log is not None and log.is_active and objective is not None:
+        status, reason = _change_log_rpo_status(log, age, objective)
     else:
         status, reason = _rpo_status(age, projected, objective, failures=schedule.failures)
     needs_action = status in (ObjectiveStatus.AT_RISK, ObjectiveStatus.BROKEN)
-    next_step = _step(status, schedule, log) if needs_action else ""
+    next_step = _rpo_hint(status, schedule, log) if needs_action else ""
     breaks_at = until + objective if objective is not None else None
     return build_status(status, reason, next_step, age=age, projected=projected, breaks_at=breaks_at)
 
 
-def _step(status: ObjectiveStatus, schedule: Outlook, log: KnownChanges | None) -> str:
+def _rpo_hint(status: ObjectiveStatus, schedule: ScheduleForecast, log: ChangeLogStatus | None) -> str:
     """Return a hint for an RPO that is at risk or breached. Pass `log` only if it extends past the newest snapshot."""
     is_broken = status is ObjectiveStatus.BROKEN
     if log is not None:
-        return _RECORD_OFTEN if log.goes_on and not is_broken else _LOG_DOES_NOT
+        return _SHORTEN_INTERVAL_HINT if log.is_active and not is_broken else _CHECK_RECORDING_HINT
     if not is_broken and not schedule.failures:
-        return schedule.step(_SNAPSHOT_IN_TIME)
-    return schedule.step(hint(_SNAPSHOT_NOW, _SCHEDULE_DOES_NOT if schedule.longest_gap is not None else ""))
+        return schedule.snapshot_hint(_SNAPSHOT_IN_TIME)
+    return schedule.snapshot_hint(hint(_SNAPSHOT_NOW, _CHECK_SCHEDULE_HINT if schedule.longest_gap is not None else ""))
 
 
-def _recorded_status(changes: KnownChanges, age: timedelta, objective: timedelta) -> tuple[ObjectiveStatus, str]:
-    text = _loss_words(age, objective)
-    interval = changes.terms.interval
+def _change_log_rpo_status(
+    changes: ChangeLogStatus, age: timedelta, objective: timedelta
+) -> tuple[ObjectiveStatus, str]:
+    text = _describe_loss(age, objective)
+    interval = changes.settings.interval
     if interval > objective:
-        interval_text = exceeding_duration(interval, objective)
+        interval_text = format_duration_over_limit(interval, objective)
         return ObjectiveStatus.AT_RISK, f"{text}, and changes are uploaded to the store only every {interval_text}"
     if age <= objective:
         return ObjectiveStatus.MET, text
-    if age <= objective + changes.idle_for:
+    if age <= objective + changes.idle_allowance:
         return (
             ObjectiveStatus.MET,
             (
@@ -208,33 +220,33 @@ def _recorded_status(changes: KnownChanges, age: timedelta, objective: timedelta
     return ObjectiveStatus.BROKEN, text
 
 
-def _snapshot_takes(catalogue: Catalogue) -> timedelta:
+def _typical_snapshot_duration(catalog: Catalog) -> timedelta:
     """Return the median time to take and verify a snapshot, based on recent snapshots that were not imported."""
-    recent = [snapshot.summary for snapshot in catalogue.snapshots if snapshot.summary.source_kind != "import"][
-        -_RECENT:
+    recent = [snapshot.summary for snapshot in catalog.snapshots if snapshot.summary.source_kind != "import"][
+        -_DURATION_SAMPLE_COUNT:
     ]
     seconds = [max((summary.finished_at - summary.taken_at).total_seconds(), 0.0) for summary in recent]
     return timedelta(seconds=median(seconds)) if seconds else timedelta(0)
 
 
-def _loss_words(age: timedelta, objective: timedelta) -> str:
-    return f"{exceeding_duration(age, objective)} of writes would be lost (RPO: {long_duration(objective)})"
+def _describe_loss(age: timedelta, objective: timedelta) -> str:
+    return f"{format_duration_over_limit(age, objective)} of writes would be lost (RPO: {format_prose_duration(objective)})"
 
 
 def _rpo_status(
     age: timedelta, projected: timedelta | None, objective: timedelta | None, *, failures: int
 ) -> tuple[ObjectiveStatus, str]:
     if objective is None:
-        return ObjectiveStatus.UNSET, f"{long_duration(age)} of writes would be lost"
-    text = _loss_words(age, objective)
+        return ObjectiveStatus.UNSET, f"{format_prose_duration(age)} of writes would be lost"
+    text = _describe_loss(age, objective)
     if age > objective:
         return ObjectiveStatus.BROKEN, text
     if projected is not None and projected > objective:
-        projected_text = exceeding_duration(projected, objective)
+        projected_text = format_duration_over_limit(projected, objective)
         return ObjectiveStatus.AT_RISK, f"{text}, rising to {projected_text} before the next snapshot is verified"
     if age >= AT_RISK_SHARE * objective and (projected is None or failures):
         cause = (
-            f"the last {for_count(failures, 'scheduled run', f'{failures} scheduled runs')} failed"
+            f"the last {singular_or_plural(failures, 'scheduled run', f'{failures} scheduled runs')} failed"
             if failures
             else "no snapshot is scheduled"
         )
@@ -270,9 +282,9 @@ class RtoStatus:
     """The factor by which the database has grown since the drill, in bytes or in records. It is at least 1."""
 
 
-def judge_rto(catalogue: Catalogue, objective: timedelta | None) -> RtoStatus:
+def evaluate_rto(catalog: Catalog, objective: timedelta | None) -> RtoStatus:
     """Evaluate the expected time to restore the newest verified snapshot against the RTO."""
-    newest = catalogue.newest_proven
+    newest = catalog.newest_verified
     if newest is None:
         return RtoStatus(
             ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.BROKEN,
@@ -280,15 +292,15 @@ def judge_rto(catalogue: Catalogue, objective: timedelta | None) -> RtoStatus:
             hint("Take a snapshot and check that it passes verification:", ShellCommand("etcd-dr snapshot save")),
             objective=objective,
         )
-    drilled = _telling_drill(catalogue)
+    drilled = _reference_drill(catalog)
     if drilled is None:
-        return _estimated(newest, objective)
+        return _estimate_rto(newest, objective)
     snapshot, record, at = drilled
     basis = RtoBasis.DRILL
     measured = record.rto_seconds
     if measured is None:
         basis = RtoBasis.DRILL_WITHOUT_FETCHING
-        measured = _fetching_seconds(snapshot) + sum(record.phases[name] for name in RECOVERY_PHASES[1:])
+        measured = _estimate_download_seconds(snapshot) + sum(record.phases[name] for name in RECOVERY_PHASES[1:])
     drilled_database = snapshot.manifest.database
     current_database = newest.manifest.database
     pairs = (
@@ -297,7 +309,7 @@ def judge_rto(catalogue: Catalogue, objective: timedelta | None) -> RtoStatus:
     )
     growth = max([1.0, *(now / before for now, before in pairs if before > 0)])
     expected = timedelta(seconds=round(measured * growth, 3))
-    has_failed = any(verification.at > at and not verification.passed for _, verification in catalogue.drills)
+    has_failed = any(verification.at > at and not verification.passed for _, verification in catalog.drills)
     status, reason = _rto_status(expected, objective, basis=basis, growth=growth, has_failed=has_failed)
     return RtoStatus(
         status,
@@ -316,14 +328,14 @@ def judge_rto(catalogue: Catalogue, objective: timedelta | None) -> RtoStatus:
 def _rto_status(
     expected: timedelta, objective: timedelta | None, *, basis: RtoBasis, growth: float, has_failed: bool
 ) -> tuple[ObjectiveStatus, str]:
-    text = f"a restore would take about {long_duration(expected)}"
+    text = f"a restore would take about {format_prose_duration(expected)}"
     if growth > 1.05:
         text += f", adjusted for {growth - 1:.0%} database growth since the drill"
     if basis is RtoBasis.DRILL_WITHOUT_FETCHING:
         text += ", including an estimated download time"
     if objective is None:
         return ObjectiveStatus.UNSET, text
-    text += f" (RTO: {long_duration(objective)})"
+    text += f" (RTO: {format_prose_duration(objective)})"
     if expected > objective:
         return ObjectiveStatus.BROKEN, text
     if has_failed:
@@ -331,16 +343,16 @@ def _rto_status(
     return (ObjectiveStatus.AT_RISK if expected >= AT_RISK_SHARE * objective else ObjectiveStatus.MET), text
 
 
-def _estimated(newest: Snapshot, objective: timedelta | None) -> RtoStatus:
+def _estimate_rto(newest: Snapshot, objective: timedelta | None) -> RtoStatus:
     database = newest.manifest.database
-    rates = Rates()
+    rates = RestoreRates()
     build_seconds = rates.build_seconds(plain_bytes=database.size_bytes)
-    seconds = _fetching_seconds(newest) + build_seconds + rates.serve_seconds(keys=database.live_keys)
+    seconds = _estimate_download_seconds(newest) + build_seconds + rates.serve_seconds(keys=database.live_keys)
     expected = timedelta(seconds=round(seconds, 3))
     return RtoStatus(
         ObjectiveStatus.UNSET if objective is None else ObjectiveStatus.UNKNOWN,
         "no drill has measured the restore time; at typical rates, a restore would take about "
-        f"{long_duration(expected)}",
+        f"{format_prose_duration(expected)}",
         _DRILL_NOW,
         objective=objective,
         expected=expected,
@@ -348,10 +360,10 @@ def _estimated(newest: Snapshot, objective: timedelta | None) -> RtoStatus:
     )
 
 
-def _telling_drill(catalogue: Catalogue) -> tuple[Snapshot, DrillRecord, datetime] | None:
+def _reference_drill(catalog: Catalog) -> tuple[Snapshot, DrillRecord, datetime] | None:
     """Return the newest successful drill that measured a full restore, or else the newest that skipped the download."""
     without_fetching = None
-    for snapshot, verification in catalogue.drills:
+    for snapshot, verification in catalog.drills:
         record = verification.drill
         if not verification.passed or record is None:
             continue
@@ -362,9 +374,11 @@ def _telling_drill(catalogue: Catalogue) -> tuple[Snapshot, DrillRecord, datetim
     return without_fetching
 
 
-def _fetching_seconds(snapshot: Snapshot) -> float:
+def _estimate_download_seconds(snapshot: Snapshot) -> float:
     manifest = snapshot.manifest
-    return Rates().fetch_seconds(stored_bytes=manifest.stored_size_bytes, plain_bytes=manifest.database.size_bytes)
+    return RestoreRates().fetch_seconds(
+        stored_bytes=manifest.stored_size_bytes, plain_bytes=manifest.database.size_bytes
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -397,16 +411,16 @@ class ObjectivesReport:
         return min(self.rpo.status, self.rto.status, key=order.index)
 
 
-def judge_objectives(
-    catalogue: Catalogue,
+def evaluate_objectives(
+    catalog: Catalog,
     objectives: Objectives,
     *,
     now: datetime,
-    outlook: Outlook | None = None,
+    outlook: ScheduleForecast | None = None,
     policy: RetentionPolicy | None = None,
-    watching_since: datetime | None = None,
+    monitored_since: datetime | None = None,
     complete_since: datetime | None = None,
-    changes: KnownChanges | None = None,
+    changes: ChangeLogStatus | None = None,
 ) -> ObjectivesReport:
     """Evaluate the RPO, the RTO and past RPO compliance.
 
@@ -418,18 +432,24 @@ def judge_objectives(
     history = None
     if objectives.rpo is not None:
         usable = [
-            snapshot for snapshot in catalogue.snapshots if snapshot.is_proven and point_of(snapshot).finished_at <= now
+            snapshot
+            for snapshot in catalog.snapshots
+            if snapshot.is_verified and snapshot_timing(snapshot).finished_at <= now
         ]
-        evidence = Past(
-            [point_of(snapshot) for snapshot in usable],
-            kept_at=[snapshot.taken_at for snapshot in usable],
-            lines_since=complete_since,
+        evidence = RpoEvidence(
+            [snapshot_timing(snapshot) for snapshot in usable],
+            retained_times=[snapshot.taken_at for snapshot in usable],
+            deletions_recorded_since=complete_since,
             changes=changes,
             policy=policy or RetentionPolicy(),
-            watching_since=watching_since,
+            monitored_since=monitored_since,
         )
         since = now - objectives.window
         share = objectives.rpo_share
-        history = rpo_history(evidence, objective=objectives.rpo, share_wanted=share, since=since, until=now, now=now)
-    rpo = judge_rpo(catalogue, objectives.rpo, now=now, outlook=outlook, watching_since=watching_since, changes=changes)
-    return ObjectivesReport(catalogue.cluster, now, rpo, judge_rto(catalogue, objectives.rto), history)
+        history = compute_rpo_history(
+            evidence, objective=objectives.rpo, target_share=share, since=since, until=now, now=now
+        )
+    rpo = evaluate_rpo(
+        catalog, objectives.rpo, now=now, outlook=outlook, monitored_since=monitored_since, changes=changes
+    )
+    return ObjectivesReport(catalog.cluster, now, rpo, evaluate_rto(catalog, objectives.rto), history)

@@ -7,38 +7,38 @@ from datetime import UTC
 from itertools import groupby
 from textwrap import indent
 
-from etcd_dr.domain.etcd_version import LEFT_BY_34, EtcdVersion, restore_by_hand, restore_tool
-from etcd_dr.domain.nodes.distributions import K3S, Server
+from etcd_dr.domain.etcd_version import ETCDCTL_34_RESTORE_WARNING, EtcdVersion, manual_restore_command, restore_tool
+from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
 from etcd_dr.domain.readiness.kit import CONFIG_NAME, SCRIPT_NAME, KitFacts
-from etcd_dr.domain.signatures import NAMESPACE, SIGNERS_NAME, principal
+from etcd_dr.domain.signatures import ALLOWED_SIGNERS_NAME, SIGNATURE_NAMESPACE_PREFIX, principal
 from etcd_dr.domain.snapshots.manifest import TopologyMember, membership_options, plugin_of
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint_parts
 
-_BUMP = 1_000_000_000
+_REVISION_BUMP = 1_000_000_000
 """The revision bump for a manual restore. It exceeds years of writes, because the kit may be old when it is used."""
 
 
-def recovery_page(facts: KitFacts) -> str:
+def render_recovery_page(facts: KitFacts) -> str:
     """Render the recovery instructions for the kit's RECOVER.md file."""
     return "\n".join(
         [
-            *_beginning(facts),
-            *_needed(facts),
-            *_steps(facts),
-            *(_steps_of(facts.server) if facts.server is not None else ()),
-            *_members(facts),
-            *_by_hand(facts),
-            *_signers(facts),
+            *_introduction(facts),
+            *_prerequisites_section(facts),
+            *_recovery_section(facts),
+            *(_distribution_section(facts.server) if facts.server is not None else ()),
+            *_members_section(facts),
+            *_manual_restore_section(facts),
+            *_signers_section(facts),
             "",
         ]
     )
 
 
-def _beginning(facts: KitFacts) -> Iterator[str]:
+def _introduction(facts: KitFacts) -> Iterator[str]:
     yield f"# Recover the etcd cluster {facts.cluster}"
-    yield f"\nCreated {facts.made_at:%Y-%m-%d %H:%M} UTC by {facts.made_by} with etcd-dr {facts.tool_version}."
-    yield f"Snapshot store: {facts.store_said}"
+    yield f"\nCreated {facts.created_at:%Y-%m-%d %H:%M} UTC by {facts.created_by} with etcd-dr {facts.tool_version}."
+    yield f"Snapshot store: {facts.store_argument}"
     yield (
         "\nThis break-glass kit contains no secrets. A recovery requires access to the store, the keys listed "
         "below, and access to the nodes. It does not require the Kubernetes API or the operator."
@@ -46,7 +46,7 @@ def _beginning(facts: KitFacts) -> Iterator[str]:
     yield "\nTest the kit regularly on the machine that you would recover from: `etcd-dr kit check .`"
 
 
-def _needed(facts: KitFacts) -> Iterator[str]:
+def _prerequisites_section(facts: KitFacts) -> Iterator[str]:
     yield "\n## 1. Prerequisites\n"
     if facts.is_encrypted:
         yield "- The age identity (private key) for one of these recipients:"
@@ -58,16 +58,16 @@ def _needed(facts: KitFacts) -> Iterator[str]:
         yield "- No key is required, because the newest snapshot is unencrypted."
     for needed_key in facts.other_keys:
         newest = f"{needed_key.newest_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
-        keys = " or ".join(f"`{_code(recipient)}`" for recipient in needed_key.recipients)
+        keys = " or ".join(f"`{_sanitize_inline_code(recipient)}`" for recipient in needed_key.recipients)
         yield (
             f"- The private key for {keys} (required for {needed_key.snapshot_count} of "
-            f"{count(needed_key.total, 'snapshot')}, the newest taken at {newest})."
+            f"{format_count(needed_key.total, 'snapshot')}, the newest taken at {newest})."
         )
     if facts.next_recipients:
         keys = " or ".join(f"`{recipient}`" for recipient in facts.next_recipients)
         yield f"- The private key for {keys}, to decrypt snapshots taken after this kit was created."
     for file in facts.files:
-        yield f"- `{_code(file.path)}` ({file.setting})"
+        yield f"- `{_sanitize_inline_code(file.path)}` ({file.setting})"
     yield (
         "- Credentials for the store, with list, read, write and delete permissions. A recovery keeps its lock "
         "and its journal in the store."
@@ -85,10 +85,10 @@ def _needed(facts: KitFacts) -> Iterator[str]:
             f"- The {facts.server.distribution.name} server token (`{facts.server.token_file}` on a server). You "
             "cannot restore a snapshot without it."
         )
-    yield from _tools(facts)
+    yield from _required_tools(facts)
 
 
-def _tools(facts: KitFacts) -> Iterator[str]:
+def _required_tools(facts: KitFacts) -> Iterator[str]:
     version = facts.server_version
     if version is None:
         yield "- etcd and etcdutl for the cluster's minor version: <https://github.com/etcd-io/etcd/releases>"
@@ -105,7 +105,7 @@ def _tools(facts: KitFacts) -> Iterator[str]:
     yield f"  <https://github.com/etcd-io/etcd/releases/tag/v{version}>"
 
 
-def _steps(facts: KitFacts) -> Iterator[str]:
+def _recovery_section(facts: KitFacts) -> Iterator[str]:
     command = f"etcd-dr --config {CONFIG_NAME}"
     key = " --identity /PATH/TO/KEY" if facts.is_encrypted else ""
     yield "\n## 2. Recover the cluster"
@@ -142,7 +142,7 @@ def _steps(facts: KitFacts) -> Iterator[str]:
     )
 
 
-def _members(facts: KitFacts) -> Iterator[str]:
+def _members_section(facts: KitFacts) -> Iterator[str]:
     yield "\n## 3. Cluster members\n"
     if facts.nodes:
         yield f"Nodes: {', '.join(facts.nodes)}\n"
@@ -155,18 +155,18 @@ def _members(facts: KitFacts) -> Iterator[str]:
     yield f"As of snapshot {facts.snapshot_id}:"
     yield "\n| Member | ID | Peer URLs | Client URLs |"
     yield "| --- | --- | --- | --- |"
-    for member in sorted(facts.topology, key=_label):
-        cells = (_label(member), member.id, " ".join(member.peer_urls), " ".join(member.client_urls))
-        yield f"| {' | '.join(map(_cell, cells))} |"
+    for member in sorted(facts.topology, key=_member_label):
+        cells = (_member_label(member), member.id, " ".join(member.peer_urls), " ".join(member.client_urls))
+        yield f"| {' | '.join(map(_escape_table_cell, cells))} |"
     if facts.companions:
         yield (
-            f"\nThe snapshot includes {count(len(facts.companions), 'companion file')} (PKI and manifests, as "
+            f"\nThe snapshot includes {format_count(len(facts.companions), 'companion file')} (PKI and manifests, as "
             "configured). To download the companion files, run:"
         )
         yield f"`etcd-dr --config {CONFIG_NAME} snapshot fetch latest-verified --companions ./files --identity KEY`"
 
 
-def _steps_of(server: Server) -> Iterator[str]:
+def _distribution_section(server: DistributionServer) -> Iterator[str]:
     name = server.distribution.name
     yield f"\n### Restore procedure for {name}"
     yield "\n`recover run` guides you through these steps and fills in the node names."
@@ -183,9 +183,9 @@ def _list_item(step: str) -> str:
     return indent("\n\n".join(blocks), "   ").lstrip()
 
 
-def _by_hand(facts: KitFacts) -> Iterator[str]:
+def _manual_restore_section(facts: KitFacts) -> Iterator[str]:
     yield "\n## 4. Restore without etcd-dr"
-    platform_steps = _OWN_RESTORES.get("k3s" if facts.server is not None else facts.platform)
+    platform_steps = _PLATFORM_RESTORE_STEPS.get("k3s" if facts.server is not None else facts.platform)
     if platform_steps is None:
         yield (
             "\nDownload and check the snapshot first. Before you restore it, stop every kube-apiserver and "
@@ -203,11 +203,11 @@ def _by_hand(facts: KitFacts) -> Iterator[str]:
     decrypt = "age -d -i /PATH/TO/KEY data | zstd -d" if facts.is_encrypted else "zstd -d < data"
     yield f"{decrypt} > etcd.db"
     server = EtcdVersion.parse(facts.server_version or "")
-    program, bump = restore_by_hand(server, bump_revision=_BUMP)
+    program, bump = manual_restore_command(server, bump_revision=_REVISION_BUMP)
     yield f"{program} snapshot status etcd.db -w table"
-    yield from platform_steps if platform_steps is not None else _on_each_member(facts, program, bump)
+    yield from platform_steps if platform_steps is not None else _member_restore_commands(facts, program, bump)
     if restore_tool(server) == "etcdctl":
-        yield f"\n{LEFT_BY_34}."
+        yield f"\n{ETCDCTL_34_RESTORE_WARNING}."
     if facts.covered_until is not None:
         yield (
             "\nThese commands restore the state at the time of the snapshot. To restore to a later revision, "
@@ -232,7 +232,7 @@ def _by_hand(facts: KitFacts) -> Iterator[str]:
         )
 
 
-def _on_each_member(facts: KitFacts, program: str, bump: Sequence[str]) -> Iterator[str]:
+def _member_restore_commands(facts: KitFacts, program: str, bump: Sequence[str]) -> Iterator[str]:
     yield "# Run on each member with its own name and URL. Use the SAME new token on all members."
     first = next(iter(membership_options(facts.topology, "NEW-TOKEN").values()))
     options = (*first, " ".join((*bump, "--data-dir NEW-DIRECTORY")))
@@ -240,13 +240,13 @@ def _on_each_member(facts: KitFacts, program: str, bump: Sequence[str]) -> Itera
     yield "```"
 
 
-_RAISED = (
-    f"etcdutl snapshot restore etcd.db --data-dir raised --bump-revision {_BUMP} --mark-compacted   # 3.5.10 or later",
+_REVISION_BUMP_COMMANDS = (
+    f"etcdutl snapshot restore etcd.db --data-dir raised --bump-revision {_REVISION_BUMP} --mark-compacted   # 3.5.10 or later",
     "{ cat raised/member/snap/db; openssl dgst -sha256 -binary raised/member/snap/db; } > raised.db",
 )
-_OWN_RESTORES = {
+_PLATFORM_RESTORE_STEPS = {
     "talos": (
-        *_RAISED,
+        *_REVISION_BUMP_COMMANDS,
         "talosctl -e NODE -n NODE bootstrap --recover-from=./raised.db",
         "```",
         (
@@ -260,8 +260,8 @@ _OWN_RESTORES = {
         ),
     ),
     "k3s": (
-        *_RAISED,
-        f"{Server(K3S).restore('raised.db')}   # on RKE2: rke2",
+        *_REVISION_BUMP_COMMANDS,
+        f"{DistributionServer(K3S).restore_command('raised.db')}   # on RKE2: rke2",
         "```",
         (
             "\nStop all servers, then run the last command on one of them. The other servers must then join the "
@@ -276,7 +276,7 @@ _OWN_RESTORES = {
 """Instructions for platforms whose restore command cannot bump the revision, so it is bumped in the file first."""
 
 
-def _signers(facts: KitFacts) -> Iterator[str]:
+def _signers_section(facts: KitFacts) -> Iterator[str]:
     if not facts.signers:
         return
     yield "\n## 5. Trusted signers"
@@ -295,7 +295,7 @@ def _signers(facts: KitFacts) -> Iterator[str]:
     yield "To resume an unsigned recovery from another machine, you must specify `--trust-unsigned ID`."
     yield (
         "\nTo use a snapshot that has no trusted signature, you must specify `--trust-unsigned "
-        f"ID`.\n\n`{SIGNERS_NAME}` contains the same keys in OpenSSH format."
+        f"ID`.\n\n`{ALLOWED_SIGNERS_NAME}` contains the same keys in OpenSSH format."
     )
     yield "To verify a manifest without etcd-dr, use `ssh-keygen`. Replace `ID` with the name of the snapshot's folder:"
     yield "\n```sh"
@@ -303,19 +303,19 @@ def _signers(facts: KitFacts) -> Iterator[str]:
     yield "{ echo '-----BEGIN SSH SIGNATURE-----'"
     yield """  sed -E 's/.*"signature":"([^"]*)"\\}$/\\1/' manifest.json | fold -w 70; echo"""
     yield "  echo '-----END SSH SIGNATURE-----'; } > signature"
-    yield f"ssh-keygen -Y verify -f {SIGNERS_NAME} -I {principal(facts.signers[0].name)} \\"
-    yield f"  -n '{NAMESPACE}{facts.cluster}/snapshots/ID/manifest.json' -s signature < signed"
+    yield f"ssh-keygen -Y verify -f {ALLOWED_SIGNERS_NAME} -I {principal(facts.signers[0].name)} \\"
+    yield f"  -n '{SIGNATURE_NAMESPACE_PREFIX}{facts.cluster}/snapshots/ID/manifest.json' -s signature < signed"
     yield "sha256sum data   # must match stored_digest in the manifest"
     yield "```"
 
 
-def _label(member: TopologyMember) -> str:
+def _member_label(member: TopologyMember) -> str:
     return f"{member.name or 'never started'}{' (learner)' if member.is_learner else ''}"
 
 
-def _cell(text: str) -> str:
+def _escape_table_cell(text: str) -> str:
     return "".join(char for char in text if char.isprintable()).replace("|", "\\|").replace("<", "&lt;")
 
 
-def _code(text: str) -> str:
+def _sanitize_inline_code(text: str) -> str:
     return "".join(char for char in text if char.isprintable() and char != "`")

@@ -21,24 +21,24 @@ from enum import StrEnum
 from zoneinfo import ZoneInfo
 
 from etcd_dr.domain.changes.change_log import ChangeLog
-from etcd_dr.domain.changes.recording import RecordingTerms
+from etcd_dr.domain.changes.recording import RecordingSettings
+from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
 from etcd_dr.domain.readiness.objectives import Objectives, RtoStatus
-from etcd_dr.domain.readiness.rpo_history import RpoHistory, Stretch
+from etcd_dr.domain.readiness.rpo_history import RpoGap, RpoHistory
 from etcd_dr.domain.retention.policy import RetentionPolicy
-from etcd_dr.domain.signatures import SIGNERS_NAME, fingerprint
-from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovalLine
-from etcd_dr.domain.snapshots.proof import Proof, ProofResult
-from etcd_dr.domain.text import count, for_count, long_duration
-from etcd_dr.domain.watched.files import WatchLedger
+from etcd_dr.domain.signatures import ALLOWED_SIGNERS_NAME, fingerprint
+from etcd_dr.domain.snapshots.catalog import Catalog, CheckedRemoval
+from etcd_dr.domain.snapshots.verification import Verification, VerificationResult
+from etcd_dr.domain.text import format_count, format_prose_duration, singular_or_plural
 
-_NOTHING = timedelta(0)
-_SLACK = timedelta(days=1)
+_ZERO = timedelta(0)
+_INITIAL_GRACE_PERIOD = timedelta(days=1)
 """The report assumes that no snapshot is deleted during a cluster's first day."""
 _YEAR_FIRST = re.compile(r"(\d{4})[-/. ]?(\d{1,2})", re.ASCII)
 _YEAR_LAST = re.compile(r"(\d{1,2})[-/. ](\d{4})", re.ASCII)
 _BY_NAME = re.compile(r"([a-z]{3,})\.?(?:[-/, ]+(\d{4}))?", re.IGNORECASE)
 
-PURPOSE = "etcd-dr-report"
+REPORT_SIGNATURE_NAMESPACE = "etcd-dr-report"
 """The SSH signature namespace, which prevents a signature made for another purpose from validating a report."""
 
 
@@ -62,13 +62,13 @@ class Month:
         return f"{month_name[self.number]} {self.year}"
 
     @property
-    def begin(self) -> datetime:
+    def start(self) -> datetime:
         return self._midnight(1)
 
     @property
     def end(self) -> datetime:
         """The exclusive end of the month, in UTC."""
-        return self.following.begin
+        return self.following.start
 
     @property
     def following(self) -> Month:
@@ -80,29 +80,29 @@ class Month:
         return Month(year, (self.number - 2) % 12 + 1, self.time_zone)
 
     def __contains__(self, timestamp: datetime) -> bool:
-        return self.begin <= timestamp < self.end
+        return self.start <= timestamp < self.end
 
     def days(self) -> Iterator[tuple[datetime, datetime]]:
         """Yield the start and end of each day. A day with a daylight saving time change has 23 or 25 hours."""
         number = 1
-        start = self.begin
+        start = self.start
         while start < self.end:
             end = self._midnight(number + 1) if start + timedelta(days=1, hours=2) < self.end else self.end
             yield start, end
             number = number + 1
             start = end
 
-    def local(self, moment: datetime) -> datetime:
+    def local(self, timestamp: datetime) -> datetime:
         """Convert a timestamp to the month's time zone."""
-        return moment.astimezone(ZoneInfo(self.time_zone))
+        return timestamp.astimezone(ZoneInfo(self.time_zone))
 
     def _midnight(self, day: int) -> datetime:
         return datetime(self.year, self.number, day, tzinfo=ZoneInfo(self.time_zone)).astimezone(UTC)
 
     @classmethod
-    def of(cls, moment: datetime, time_zone: str) -> Month:
+    def of(cls, timestamp: datetime, time_zone: str) -> Month:
         """Return the month that contains `timestamp`."""
-        local = moment.astimezone(ZoneInfo(time_zone))
+        local = timestamp.astimezone(ZoneInfo(time_zone))
         return cls(local.year, local.month, time_zone)
 
     @classmethod
@@ -114,16 +114,16 @@ class Month:
         """
         stripped = text.strip()
         current = cls.of(now, time_zone)
-        year, number = _numbers(stripped, current)
+        year, number = _parse_year_and_month(stripped, current)
         if not (1 <= number <= 12 and 2000 <= year <= 9998):
             raise ValueError(f"invalid month {text[:40]!r}: use the format YYYY-MM, such as {current.previous}")
         month = cls(year, number, time_zone)
-        if month.begin > now:
+        if month.start > now:
             raise ValueError(f"{month.name} has not started yet; the last complete month is {current.previous}")
         return month
 
 
-def _numbers(text: str, current: Month) -> tuple[int, int]:
+def _parse_year_and_month(text: str, current: Month) -> tuple[int, int]:
     """Return the year and month number, or (0, 0) if the format is not recognized."""
     if match := _YEAR_FIRST.fullmatch(text):
         return int(match[1]), int(match[2])
@@ -156,11 +156,11 @@ class ReportSigner:
     @property
     def line(self) -> str:
         """The signer's entry in an `allowed_signers` file."""
-        return f'{self.name} namespaces="{PURPOSE}" {self.key}'
+        return f'{self.name} namespaces="{REPORT_SIGNATURE_NAMESPACE}" {self.key}'
 
     def command(self, file: str) -> str:
         """Return the Linux or macOS command that verifies `file` against the `.sig` file next to it."""
-        return f"ssh-keygen -Y verify -f {SIGNERS_NAME} -I {self.name} -n {PURPOSE} -s {file}.sig < {file}"
+        return f"ssh-keygen -Y verify -f {ALLOWED_SIGNERS_NAME} -I {self.name} -n {REPORT_SIGNATURE_NAMESPACE} -s {file}.sig < {file}"
 
     def windows_command(self, file: str) -> str:
         """Return the signature verification command for Windows."""
@@ -175,7 +175,7 @@ def with_signer(signers: str, signer: ReportSigner) -> str:
     return "".join(f"{line}\n" for line in lines)
 
 
-class Answer(StrEnum):
+class ReportVerdict(StrEnum):
     """Whether backups were taken, verified and restored. `UNKNOWN` means that there is no evidence either way."""
 
     YES = "yes"
@@ -184,12 +184,12 @@ class Answer(StrEnum):
     UNKNOWN = "unknown"
 
     @property
-    def words(self) -> str:
+    def label(self) -> str:
         return {"yes-but": "yes, with warnings", "unknown": "no evidence"}.get(self.value, self.value)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class ReportTerms:
+class ReportSettings:
     """The settings that a month is evaluated against.
 
     If no RPO is configured, a snapshot age above `max_snapshot_age` counts as a gap in coverage.
@@ -197,15 +197,15 @@ class ReportTerms:
 
     objectives: Objectives = field(default_factory=Objectives)
     policy: RetentionPolicy = field(default_factory=RetentionPolicy)
-    longest_wait: timedelta = timedelta(days=1)
-    changes: RecordingTerms = field(default_factory=RecordingTerms)
+    max_snapshot_age: timedelta = timedelta(days=1)
+    changes: RecordingSettings = field(default_factory=RecordingSettings)
 
     @property
     def gap_limit(self) -> timedelta:
-        return self.objectives.rpo or self.longest_wait
+        return self.objectives.rpo or self.max_snapshot_age
 
     @property
-    def share_wanted(self) -> float | None:
+    def target_share(self) -> float | None:
         return self.objectives.rpo_share if self.objectives.rpo else None
 
 
@@ -225,18 +225,18 @@ class MonthFacts:
 
     month: Month
     now: datetime
-    catalogue: Catalogue
-    removed: tuple[RemovalLine, ...] = ()
-    drills: tuple[tuple[str, Proof], ...] = ()
-    kept_at: tuple[datetime, ...] = ()
-    lines_since: datetime | None = None
-    watching_since: datetime | None = None
-    watched: WatchLedger | None = None
+    catalog: Catalog
+    removed: tuple[CheckedRemoval, ...] = ()
+    drills: tuple[tuple[str, Verification], ...] = ()
+    retained_times: tuple[datetime, ...] = ()
+    deletions_recorded_since: datetime | None = None
+    monitored_since: datetime | None = None
+    external_backups: ExternalBackupLedger | None = None
     changes: ChangeLog | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Drill:
+class ReportedDrill:
     """One restore drill in a report.
 
     `seconds` is None if the drill did not measure a complete restore. `objective_seconds` is the applicable RTO.
@@ -244,27 +244,27 @@ class Drill:
 
     at: datetime
     snapshot_id: str
-    result: ProofResult
+    result: VerificationResult
     seconds: float | None = None
     objective_seconds: float | None = None
     detail: str = ""
 
     @property
-    def is_late(self) -> bool:
+    def exceeds_rto(self) -> bool:
         return self.seconds is not None and self.objective_seconds is not None and self.seconds > self.objective_seconds
 
 
 @dataclass(frozen=True, slots=True)
-class Day:
+class DailySnapshotCount:
     """The number of snapshots taken on one day, and how many of them are verified."""
 
-    begin: datetime
+    start: datetime
     taken: int
-    proven: int
+    verified: int
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class Removals:
+class RemovalCount:
     """The number of snapshots deleted for one reason. `by` is `retention` or the user who deleted them."""
 
     by: str
@@ -273,7 +273,7 @@ class Removals:
 
 
 @dataclass(frozen=True, slots=True)
-class OddSnapshot:
+class ExcludedSnapshot:
     """A snapshot that does not count as evidence. `text` gives the reason and may contain text from the store."""
 
     snapshot_id: str
@@ -289,29 +289,29 @@ class MonthlyReport:
 
     cluster: str
     month: Month
-    made_at: datetime
+    created_at: datetime
     taken: int
-    kept: int
+    retained: int
     encrypted: int
     """The number of retained snapshots that are encrypted. Deletion records do not include the encryption status."""
-    removed: tuple[Removals, ...]
-    proven: int
+    removed: tuple[RemovalCount, ...]
+    verified: int
     levels: Mapping[str, int]
-    damaged: tuple[OddSnapshot, ...]
-    unsigned: tuple[OddSnapshot, ...]
-    vanished: tuple[OddSnapshot, ...]
-    unreadable: tuple[OddSnapshot, ...]
+    damaged: tuple[ExcludedSnapshot, ...]
+    unsigned: tuple[ExcludedSnapshot, ...]
+    vanished: tuple[ExcludedSnapshot, ...]
+    unreadable: tuple[ExcludedSnapshot, ...]
     signers: Mapping[str, int]
-    drills: tuple[Drill, ...]
+    drills: tuple[ReportedDrill, ...]
     last_good_drill_at: datetime | None
-    terms: ReportTerms
+    settings: ReportSettings
     history: RpoHistory | None
     rto: RtoStatus
-    days: tuple[Day, ...]
+    days: tuple[DailySnapshotCount, ...]
     etcd_versions: tuple[str, ...]
     tool_versions: tuple[str, ...]
-    made_by_tools: Mapping[str, int]
-    lines_since: datetime | None
+    counts_by_platform: Mapping[str, int]
+    deletions_recorded_since: datetime | None
 
     @property
     def since(self) -> datetime | None:
@@ -320,39 +320,35 @@ class MonthlyReport:
 
     @property
     def until(self) -> datetime:
-        return min(self.month.end, self.made_at)
+        return min(self.month.end, self.created_at)
 
     @property
-    def gaps(self) -> tuple[Stretch, ...]:
+    def gaps(self) -> tuple[RpoGap, ...]:
         """The periods in which the potential data loss exceeded the limit."""
-        return tuple(period for period in self.history.stretches if period.is_known) if self.history is not None else ()
+        return tuple(period for period in self.history.gaps if period.is_known) if self.history is not None else ()
 
     @property
-    def unknown(self) -> tuple[Stretch, ...]:
+    def unknown(self) -> tuple[RpoGap, ...]:
         """The periods for which there is no evidence of backup coverage."""
-        return (
-            tuple(period for period in self.history.stretches if not period.is_known)
-            if self.history is not None
-            else ()
-        )
+        return tuple(period for period in self.history.gaps if not period.is_known) if self.history is not None else ()
 
     @property
-    def passed(self) -> int:
-        return sum(drill.result is ProofResult.PASSED for drill in self.drills)
+    def passed_drill_count(self) -> int:
+        return sum(drill.result is VerificationResult.PASSED for drill in self.drills)
 
     @property
-    def answer(self) -> Answer:
+    def verdict(self) -> ReportVerdict:
         history = self.history
-        if not self.proven:
+        if not self.verified:
             is_unknown = history is None or bool(self.unknown or self.unsigned)
-            return Answer.UNKNOWN if is_unknown and not self.gaps else Answer.NO
+            return ReportVerdict.UNKNOWN if is_unknown and not self.gaps else ReportVerdict.NO
         warnings = (
-            not self.passed,
-            any(drill.result is ProofResult.FAILED or drill.is_late for drill in self.drills),
+            not self.passed_drill_count,
+            any(drill.result is VerificationResult.FAILED or drill.exceeds_rto for drill in self.drills),
             self.damaged or self.vanished or self.unsigned or self.unknown,
-            history is None or history.share is None or history.share < history.share_wanted,
+            history is None or history.share is None or history.share < history.target_share,
         )
-        return Answer.YES_BUT if any(warnings) else Answer.YES
+        return ReportVerdict.YES_BUT if any(warnings) else ReportVerdict.YES
 
     @property
     def summary(self) -> str:
@@ -360,23 +356,25 @@ class MonthlyReport:
         if not self.taken:
             return self._no_backups_summary
         headline = "Backups were taken, verified and restored"
-        if not self.proven:
+        if not self.verified:
             headline = "Backups were taken, but none was verified"
-        elif not self.passed:
+        elif not self.passed_drill_count:
             drilled = "no restore drill passed" if self.drills else "none was restored in a drill"
             headline = f"Backups were taken and verified, but {drilled}"
-        drills = [f"{self.passed} of {count(len(self.drills), 'drill')} passed"] if self.drills else []
-        numbers = ", ".join([f"{self.taken} taken", f"{self.proven} verified", *drills])
-        return f"{headline}: {numbers}. {self._gap_words}"
+        drills = (
+            [f"{self.passed_drill_count} of {format_count(len(self.drills), 'drill')} passed"] if self.drills else []
+        )
+        numbers = ", ".join([f"{self.taken} taken", f"{self.verified} verified", *drills])
+        return f"{headline}: {numbers}. {self._gap_summary}"
 
     @property
     def _no_backups_summary(self) -> str:
-        if self.answer is not Answer.UNKNOWN:
-            return f"No backup was taken. {self._gap_words}"
+        if self.verdict is not ReportVerdict.UNKNOWN:
+            return f"No backup was taken. {self._gap_summary}"
         if self.history is None:
             return "There is no evidence of backups, because the store has no records for the reporting period."
         if self.unsigned:
-            return for_count(
+            return singular_or_plural(
                 len(self.unsigned),
                 "There is no evidence of backups, because the only backup found has no trusted signature.",
                 f"There is no evidence of backups, because the {len(self.unsigned)} backups found have no trusted "
@@ -385,25 +383,25 @@ class MonthlyReport:
         return "There is no evidence of backups."
 
     @property
-    def _gap_words(self) -> str:
+    def _gap_summary(self) -> str:
         if self.history is None:
             return "It is unknown whether there were gaps in coverage."
-        unknown = sum((gap.length for gap in self.unknown), _NOTHING)
+        unknown = sum((gap.length for gap in self.unknown), _ZERO)
         gaps = self.gaps
-        longest = long_duration(max((gap.length for gap in gaps), default=_NOTHING))
+        longest = format_prose_duration(max((gap.length for gap in gaps), default=_ZERO))
         text = f"There was one gap in coverage, lasting {longest}." if gaps else "No gaps in coverage were found."
         if len(gaps) > 1:
             text = f"There were {len(gaps)} gaps in coverage. The longest lasted {longest}."
-        return f"{text} Evidence is missing for {long_duration(unknown)}." if unknown else text
+        return f"{text} Evidence is missing for {format_prose_duration(unknown)}." if unknown else text
 
     @property
     def remarks(self) -> tuple[str, ...]:
         """Sentences that explain the limitations of this report."""
-        return tuple(self._limits())
+        return tuple(self._describe_limitations())
 
-    def _limits(self) -> Iterator[str]:
+    def _describe_limitations(self) -> Iterator[str]:
         since = self.since
-        recorded_since = self.lines_since or self.made_at
+        recorded_since = self.deletions_recorded_since or self.created_at
 
         def format_time(timestamp: datetime) -> str:
             return f"{self.month.local(timestamp):%Y-%m-%d %H:%M}"
@@ -417,20 +415,20 @@ class MonthlyReport:
             )
         elif since is None:
             yield "The reporting period cannot be assessed, because the store has no records for it."
-        elif since > self.month.begin:
+        elif since > self.month.start:
             yield (
                 f"Backup records for this cluster start on {format_time(since)}. This report does not cover the time "
                 "before that."
             )
-        if since is not None and recorded_since > since + _SLACK and not self.terms.policy.is_empty:
-            before = f" before {format_time(recorded_since)}" if self.lines_since is not None else ""
+        if since is not None and recorded_since > since + _INITIAL_GRACE_PERIOD and not self.settings.policy.is_empty:
+            before = f" before {format_time(recorded_since)}" if self.deletions_recorded_since is not None else ""
             yield (
                 f"There is no record of backups deleted from the store{before}, "
                 "so this report may undercount backups. Periods that a deleted backup may have covered are "
                 "shown as “no evidence”, not as gaps."
             )
         if self.unsigned:
-            yield for_count(
+            yield singular_or_plural(
                 len(self.unsigned),
                 "1 backup from this month has no trusted signature. It is not counted as evidence.",
                 f"{len(self.unsigned)} backups from this month have no trusted signature. They are not counted as "
@@ -442,7 +440,7 @@ class MonthlyReport:
                 "access to the store could have created the backups that this report counts."
             )
         if self.vanished:
-            yield for_count(
+            yield singular_or_plural(
                 len(self.vanished),
                 "1 backup from this month is missing from the store. A signed record shows that it existed, but "
                 "there is no record of its deletion.",
@@ -455,7 +453,7 @@ class MonthlyReport:
 class ReportOrigin:
     """Details of how a report was generated. `signer` is None for an unsigned report."""
 
-    made_by: str
+    created_by: str
     tool_version: str
     store: str
     retention: str

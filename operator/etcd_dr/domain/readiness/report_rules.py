@@ -13,192 +13,203 @@ from dataclasses import dataclass, replace
 from datetime import datetime
 
 from etcd_dr.domain.changes.recording import (
+    ChangeLogStatus,
     ComparedSnapshot,
-    KnownChanges,
+    change_log_status,
     compared_snapshot,
-    compared_times,
-    known_changes,
+    confirmed_periods,
 )
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.readiness.objectives import judge_rto
+from etcd_dr.domain.readiness.objectives import evaluate_rto
 from etcd_dr.domain.readiness.report import (
-    Day,
-    Drill,
+    DailySnapshotCount,
+    ExcludedSnapshot,
     Month,
     MonthFacts,
     MonthlyReport,
-    OddSnapshot,
-    Removals,
-    ReportTerms,
+    RemovalCount,
+    ReportedDrill,
+    ReportSettings,
 )
-from etcd_dr.domain.readiness.rpo_history import Past, RestorePoint, point_of, rpo_history
-from etcd_dr.domain.signatures import Standing
-from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovalLine
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult, are_proving, newest_by_level
+from etcd_dr.domain.readiness.rpo_history import RpoEvidence, SnapshotTiming, compute_rpo_history, snapshot_timing
+from etcd_dr.domain.signatures import SignatureStatus
+from etcd_dr.domain.snapshots.catalog import Catalog, CheckedRemoval
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import (
+    VerificationLevel,
+    VerificationResult,
+    newest_by_level,
+    passes_required_levels,
+)
 
-_MOST_TEXT = 160
-_ID = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]{12}")
+_MAX_TEXT_LENGTH = 160
+_SNAPSHOT_ID = re.compile(r"\d{8}T\d{6}Z-[0-9a-f]{12}")
 
 
 @dataclass(frozen=True, slots=True)
-class _Taken:
+class _ReportedSnapshot:
     """A snapshot that is either still in the store or known from its deletion record."""
 
     snapshot_id: str
-    point: RestorePoint
-    level: ProofLevel | None
-    is_proven: bool
+    point: SnapshotTiming
+    level: VerificationLevel | None
+    is_verified: bool
     damage: str = ""
     signer: str = ""
-    line: RemovalLine | None = None
+    removal: CheckedRemoval | None = None
 
     @classmethod
-    def there(cls, snapshot: Snapshot) -> _Taken:
-        signer = snapshot.vouching.signer if snapshot.vouching.standing is Standing.SIGNED else ""
-        return cls(str(snapshot.id), point_of(snapshot), snapshot.level, snapshot.is_proven, snapshot.damage, signer)
+    def from_snapshot(cls, snapshot: Snapshot) -> _ReportedSnapshot:
+        signer = snapshot.signature.signer if snapshot.signature.status is SignatureStatus.SIGNED else ""
+        return cls(
+            str(snapshot.id), snapshot_timing(snapshot), snapshot.level, snapshot.is_verified, snapshot.damage, signer
+        )
 
     @classmethod
-    def gone(cls, line: RemovalLine) -> _Taken:
+    def from_removal(cls, line: CheckedRemoval) -> _ReportedSnapshot:
         removed = line.removed
         newest = newest_by_level(removed.proofs)
-        failed = [level for level, verification in newest.items() if verification.result is ProofResult.FAILED]
+        failed = [level for level, verification in newest.items() if verification.result is VerificationResult.FAILED]
         passed = [
-            level for level, verification in newest.items() if verification.result is ProofResult.PASSED and not failed
+            level
+            for level, verification in newest.items()
+            if verification.result is VerificationResult.PASSED and not failed
         ]
         return cls(
             removed.id,
-            RestorePoint.of(removed.taken_at, removed.finished_at),
+            SnapshotTiming.of(removed.taken_at, removed.finished_at),
             max(passed, key=lambda level: level.rank, default=None),
-            was_proven(line),
+            was_verified(line),
             f"the snapshot was deleted after failing its last verification (level {failed[0]})" if failed else "",
-            line.vouching.signer if line.vouching.standing is Standing.SIGNED else "",
+            line.signature.signer if line.signature.status is SignatureStatus.SIGNED else "",
             line,
         )
 
 
-def counts(line: RemovalLine) -> bool:
+def is_trusted_removal(line: CheckedRemoval) -> bool:
     """Return whether both the deletion record and the snapshot that it describes are trusted."""
-    return line.vouching.is_enough and line.removed.was_vouched_for
+    return line.signature.is_acceptable and line.removed.was_vouched_for
 
 
-def was_proven(line: RemovalLine) -> bool:
+def was_verified(line: CheckedRemoval) -> bool:
     """Return whether a snapshot was trusted and verified at the time of its deletion."""
-    return counts(line) and are_proving(newest_by_level(line.removed.proofs))
+    return is_trusted_removal(line) and passes_required_levels(newest_by_level(line.removed.proofs))
 
 
-def _removals(taken: Iterable[_Taken]) -> tuple[Removals, ...]:
+def _count_removals(taken: Iterable[_ReportedSnapshot]) -> tuple[RemovalCount, ...]:
     """Count the deleted snapshots by initiator and reason, most frequent first."""
-    lines = [entry.line.removed for entry in taken if entry.line is not None]
-    totals = Counter((line.removed_by[:_MOST_TEXT], _shared(line.reason)) for line in lines)
-    return tuple(Removals(by, reason, number) for (by, reason), number in totals.most_common())
+    lines = [entry.removal.removed for entry in taken if entry.removal is not None]
+    totals = Counter((line.removed_by[:_MAX_TEXT_LENGTH], _generalize_reason(line.reason)) for line in lines)
+    return tuple(RemovalCount(by, reason, number) for (by, reason), number in totals.most_common())
 
 
-def _shared(reason: str) -> str:
+def _generalize_reason(reason: str) -> str:
     """Replace snapshot IDs and timestamped file names in a deletion reason, so that similar reasons can be grouped."""
-    words = _ID.sub("another", reason[: 4 * _MOST_TEXT]).split()
-    return " ".join("…" if sum(map(str.isdecimal, word)) >= 6 else word for word in words)[:_MOST_TEXT]
+    words = _SNAPSHOT_ID.sub("another", reason[: 4 * _MAX_TEXT_LENGTH]).split()
+    return " ".join("…" if sum(map(str.isdecimal, word)) >= 6 else word for word in words)[:_MAX_TEXT_LENGTH]
 
 
-def judge_month(facts: MonthFacts, settings: ReportTerms) -> MonthlyReport:
+def build_monthly_report(facts: MonthFacts, settings: ReportSettings) -> MonthlyReport:
     month = facts.month
     until = min(facts.month.end, facts.now)
-    catalogue = facts.catalogue
-    all_snapshots = _all_taken(facts)
+    catalog = facts.catalog
+    all_snapshots = _all_snapshots(facts)
     taken = [entry for entry in all_snapshots if entry.point.taken_at in month]
-    existing = [snapshot for snapshot in catalogue.snapshots if snapshot.taken_at in month]
-    drills = _drills(facts, settings)
-    evidence = Past(
-        points=[entry.point for entry in all_snapshots if entry.is_proven],
-        doubtful=_doubtful(facts),
-        kept_at=facts.kept_at,
-        lines_since=facts.lines_since,
-        changes=_changes(facts, settings),
+    existing = [snapshot for snapshot in catalog.snapshots if snapshot.taken_at in month]
+    drills = _collect_drills(facts, settings)
+    evidence = RpoEvidence(
+        points=[entry.point for entry in all_snapshots if entry.is_verified],
+        uncertain_points=_uncertain_points(facts),
+        retained_times=facts.retained_times,
+        deletions_recorded_since=facts.deletions_recorded_since,
+        changes=_change_log_coverage(facts, settings),
         policy=settings.policy,
-        watching_since=facts.watching_since,
+        monitored_since=facts.monitored_since,
     )
     return MonthlyReport(
-        cluster=catalogue.cluster,
+        cluster=catalog.cluster,
         month=month,
-        made_at=facts.now,
+        created_at=facts.now,
         taken=len(taken),
-        kept=sum(entry.line is None for entry in taken),
+        retained=sum(entry.removal is None for entry in taken),
         encrypted=sum(snapshot.summary.is_encrypted for snapshot in existing),
-        removed=_removals(taken),
-        proven=sum(entry.is_proven for entry in taken),
-        levels={level.value: sum(entry.level is level for entry in taken) for level in ProofLevel},
-        damaged=tuple(OddSnapshot(entry.snapshot_id, entry.damage) for entry in taken if entry.damage),
-        unsigned=tuple(_unsigned(facts)),
+        removed=_count_removals(taken),
+        verified=sum(entry.is_verified for entry in taken),
+        levels={level.value: sum(entry.level is level for entry in taken) for level in VerificationLevel},
+        damaged=tuple(ExcludedSnapshot(entry.snapshot_id, entry.damage) for entry in taken if entry.damage),
+        unsigned=tuple(_untrusted_snapshots(facts)),
         vanished=tuple(
-            OddSnapshot(entry.snapshot_id, f"referenced by {entry.named_by}")
-            for entry in catalogue.vanished
-            if _is_of(month, entry.snapshot_id)
+            ExcludedSnapshot(entry.snapshot_id, f"referenced by {entry.named_by}")
+            for entry in catalog.vanished
+            if _is_in_month(month, entry.snapshot_id)
         ),
         unreadable=tuple(
-            OddSnapshot(entry.name, entry.reason[:_MOST_TEXT])
-            for entry in catalogue.unreadable
-            if _is_of(month, entry.name)
+            ExcludedSnapshot(entry.name, entry.reason[:_MAX_TEXT_LENGTH])
+            for entry in catalog.unreadable
+            if _is_in_month(month, entry.name)
         ),
-        signers=_counted(entry.signer for entry in taken if entry.signer),
+        signers=_count_values(entry.signer for entry in taken if entry.signer),
         drills=drills,
         last_good_drill_at=_last_good_drill(facts, drills, until=until),
-        terms=settings,
-        history=rpo_history(
+        settings=settings,
+        history=compute_rpo_history(
             evidence,
             objective=settings.gap_limit,
-            share_wanted=settings.objectives.rpo_share,
-            since=month.begin,
+            target_share=settings.objectives.rpo_share,
+            since=month.start,
             until=until,
             now=facts.now,
         ),
-        rto=judge_rto(_as_of(catalogue, until), settings.objectives.rto),
-        days=tuple(_days(month, taken)),
-        etcd_versions=_versions(snapshot.summary.etcd_version for snapshot in existing),
-        tool_versions=_versions(snapshot.summary.tool_version for snapshot in existing),
-        made_by_tools=_counted(snapshot.summary.platform for snapshot in existing),
-        lines_since=facts.lines_since,
+        rto=evaluate_rto(_as_of(catalog, until), settings.objectives.rto),
+        days=tuple(_count_by_day(month, taken)),
+        etcd_versions=_distinct_versions(snapshot.summary.etcd_version for snapshot in existing),
+        tool_versions=_distinct_versions(snapshot.summary.tool_version for snapshot in existing),
+        counts_by_platform=_count_values(snapshot.summary.platform for snapshot in existing),
+        deletions_recorded_since=facts.deletions_recorded_since,
     )
 
 
-def _changes(facts: MonthFacts, settings: ReportTerms) -> KnownChanges | None:
+def _change_log_coverage(facts: MonthFacts, settings: ReportSettings) -> ChangeLogStatus | None:
     """Return the periods covered by the change log, or None if no changes were recorded.
 
     The evidence is the log itself and the snapshots that were compared with it, including deleted snapshots.
     """
-    changes = known_changes(facts.changes, facts.catalogue, settings.changes, seen_at=facts.now, now=facts.now)
-    existing = [compared_snapshot(entry) for entry in facts.catalogue.snapshots if entry.is_proven]
+    changes = change_log_status(facts.changes, facts.catalog, settings.changes, observed_at=facts.now, now=facts.now)
+    existing = [compared_snapshot(entry) for entry in facts.catalog.snapshots if entry.is_verified]
     deleted = [
         ComparedSnapshot(entry.removed.taken_at, entry.removed.revision, entry.removed.recorded_after)
         for entry in facts.removed
-        if was_proven(entry)
+        if was_verified(entry)
     ]
-    times = compared_times([*existing, *deleted])
+    times = confirmed_periods([*existing, *deleted])
     if changes is None and not times:
         return None
-    changes = changes or KnownChanges(settings.changes, facts.now)
-    late = [time for entry in facts.removed if was_proven(entry) for time in entry.removed.late]
-    return replace(changes, compared_times=times, late=(*changes.late, *late))
+    changes = changes or ChangeLogStatus(settings.changes, facts.now)
+    late = [time for entry in facts.removed if was_verified(entry) for time in entry.removed.late]
+    return replace(changes, confirmed_periods=times, late=(*changes.late, *late))
 
 
-def _all_taken(facts: MonthFacts) -> list[_Taken]:
+def _all_snapshots(facts: MonthFacts) -> list[_ReportedSnapshot]:
     """Return existing and deleted snapshots. If a recorded deletion did not complete, the existing snapshot is used."""
-    existing = {str(snapshot.id): _Taken.there(snapshot) for snapshot in facts.catalogue.snapshots}
-    deleted = {line.removed.id: _Taken.gone(line) for line in facts.removed if counts(line)}
+    existing = {str(snapshot.id): _ReportedSnapshot.from_snapshot(snapshot) for snapshot in facts.catalog.snapshots}
+    deleted = {
+        line.removed.id: _ReportedSnapshot.from_removal(line) for line in facts.removed if is_trusted_removal(line)
+    }
     return list((deleted | existing).values())
 
 
-def _doubtful(facts: MonthFacts) -> list[RestorePoint]:
+def _uncertain_points(facts: MonthFacts) -> list[SnapshotTiming]:
     """Return the restore points of untrusted, vanished and unreadable snapshots, which may have been usable."""
-    timestamps = [_taken_at(entry.snapshot_id) for entry in facts.catalogue.vanished]
-    timestamps += [_taken_at(entry.name) for entry in facts.catalogue.unreadable]
+    timestamps = [_taken_at(entry.snapshot_id) for entry in facts.catalog.vanished]
+    timestamps += [_taken_at(entry.name) for entry in facts.catalog.unreadable]
     return [
-        *(point_of(snapshot) for snapshot in facts.catalogue.unsigned),
+        *(snapshot_timing(snapshot) for snapshot in facts.catalog.unsigned),
         *(
-            RestorePoint.of(entry.removed.taken_at, entry.removed.finished_at)
+            SnapshotTiming.of(entry.removed.taken_at, entry.removed.finished_at)
             for entry in facts.removed
-            if not counts(entry)
+            if not is_trusted_removal(entry)
         ),
-        *(RestorePoint.of(timestamp, timestamp) for timestamp in timestamps if timestamp is not None),
+        *(SnapshotTiming.of(timestamp, timestamp) for timestamp in timestamps if timestamp is not None),
     ]
 
 
@@ -210,64 +221,64 @@ def _taken_at(name: str) -> datetime | None:
         return None
 
 
-def _is_of(month: Month, name: str) -> bool:
+def _is_in_month(month: Month, name: str) -> bool:
     taken_at = _taken_at(name)
     return taken_at is not None and taken_at in month
 
 
-def _unsigned(facts: MonthFacts) -> Iterator[OddSnapshot]:
+def _untrusted_snapshots(facts: MonthFacts) -> Iterator[ExcludedSnapshot]:
     """Yield the month's existing and deleted snapshots that have no trusted signature."""
-    for snapshot in facts.catalogue.unsigned:
+    for snapshot in facts.catalog.unsigned:
         if snapshot.taken_at in facts.month:
-            yield OddSnapshot(str(snapshot.id), snapshot.vouching.summary)
-    vanished = {entry.snapshot_id for entry in facts.catalogue.vanished}
+            yield ExcludedSnapshot(str(snapshot.id), snapshot.signature.summary)
+    vanished = {entry.snapshot_id for entry in facts.catalog.vanished}
     for entry in facts.removed:
-        if not counts(entry) and entry.removed.id not in vanished and entry.removed.taken_at in facts.month:
-            yield OddSnapshot(entry.removed.id, "later deleted")
+        if not is_trusted_removal(entry) and entry.removed.id not in vanished and entry.removed.taken_at in facts.month:
+            yield ExcludedSnapshot(entry.removed.id, "later deleted")
 
 
-def _drills(facts: MonthFacts, settings: ReportTerms) -> tuple[Drill, ...]:
+def _collect_drills(facts: MonthFacts, settings: ReportSettings) -> tuple[ReportedDrill, ...]:
     """Return the month's drills in chronological order. The current RTO applies to drills that did not record one."""
     rto_seconds = settings.objectives.rto.total_seconds() if settings.objectives.rto is not None else None
     drills = [
-        Drill(
+        ReportedDrill(
             verification.at,
             snapshot_id,
             verification.result,
             verification.drill.rto_seconds if verification.drill else None,
             (verification.drill.objective_seconds if verification.drill else None) or rto_seconds,
-            "" if verification.passed else verification.detail[:_MOST_TEXT],
+            "" if verification.passed else verification.detail[:_MAX_TEXT_LENGTH],
         )
         for snapshot_id, verification in facts.drills
     ]
     known_times = {drill.at for drill in drills}
-    for line in filter(counts, facts.removed):
+    for line in filter(is_trusted_removal, facts.removed):
         drills += [
-            Drill(verification.at, line.removed.id, verification.result, verification.rto_seconds, rto_seconds)
+            ReportedDrill(verification.at, line.removed.id, verification.result, verification.rto_seconds, rto_seconds)
             for verification in line.removed.proofs
-            if verification.level is ProofLevel.RESTORABLE and verification.at not in known_times
+            if verification.level is VerificationLevel.RESTORABLE and verification.at not in known_times
         ]
     return tuple(sorted((drill for drill in drills if drill.at in facts.month), key=lambda drill: drill.at))
 
 
-def _last_good_drill(facts: MonthFacts, drills: Sequence[Drill], *, until: datetime) -> datetime | None:
+def _last_good_drill(facts: MonthFacts, drills: Sequence[ReportedDrill], *, until: datetime) -> datetime | None:
     """Return the time of the last successful drill before `until`, if any."""
-    passed = [drill.at for drill in drills if drill.result is ProofResult.PASSED]
+    passed = [drill.at for drill in drills if drill.result is VerificationResult.PASSED]
     earlier = [
         verification.at
-        for snapshot in facts.catalogue.snapshots
+        for snapshot in facts.catalog.snapshots
         for verification in snapshot.summary.verifications
-        if verification.level is ProofLevel.RESTORABLE and verification.passed and verification.at < until
+        if verification.level is VerificationLevel.RESTORABLE and verification.passed and verification.at < until
     ]
     return max([*passed, *earlier], default=None)
 
 
-def _as_of(catalogue: Catalogue, until: datetime) -> Catalogue:
+def _as_of(catalog: Catalog, until: datetime) -> Catalog:
     """Return a catalog with only the snapshots and verification results that existed before `until`."""
     snapshots = (
-        _verified_before(snapshot, until) for snapshot in catalogue.snapshots if snapshot.restorable_since < until
+        _verified_before(snapshot, until) for snapshot in catalog.snapshots if snapshot.restorable_since < until
     )
-    return Catalogue(catalogue.cluster, tuple(snapshots))
+    return Catalog(catalog.cluster, tuple(snapshots))
 
 
 def _verified_before(snapshot: Snapshot, until: datetime) -> Snapshot:
@@ -275,21 +286,21 @@ def _verified_before(snapshot: Snapshot, until: datetime) -> Snapshot:
     if all(verification.at < until for verification in snapshot.summary.verifications):
         return snapshot
     return snapshot.with_records(
-        proofs=tuple(verification for verification in snapshot.proofs if verification.at < until)
+        verifications=tuple(verification for verification in snapshot.verifications if verification.at < until)
     )
 
 
-def _days(month: Month, taken: Sequence[_Taken]) -> Iterator[Day]:
-    totals = Counter((month.local(entry.point.taken_at).day, entry.is_proven) for entry in taken)
+def _count_by_day(month: Month, taken: Sequence[_ReportedSnapshot]) -> Iterator[DailySnapshotCount]:
+    totals = Counter((month.local(entry.point.taken_at).day, entry.is_verified) for entry in taken)
     for number, (start, _) in enumerate(month.days(), start=1):
-        yield Day(start, totals[number, True] + totals[number, False], totals[number, True])
+        yield DailySnapshotCount(start, totals[number, True] + totals[number, False], totals[number, True])
 
 
-def _counted(values: Iterable[str]) -> dict[str, int]:
+def _count_values(values: Iterable[str]) -> dict[str, int]:
     """Count the occurrences of each value, most frequent first."""
-    return dict(Counter(value[:_MOST_TEXT] for value in values).most_common())
+    return dict(Counter(value[:_MAX_TEXT_LENGTH] for value in values).most_common())
 
 
-def _versions(versions: Iterable[str | None]) -> tuple[str, ...]:
+def _distinct_versions(versions: Iterable[str | None]) -> tuple[str, ...]:
     """Return the distinct versions in order of first appearance."""
-    return tuple(dict.fromkeys(version[:_MOST_TEXT] for version in versions if version))
+    return tuple(dict.fromkeys(version[:_MAX_TEXT_LENGTH] for version in versions if version))

@@ -21,28 +21,28 @@ from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta, tzinfo
 from functools import partial
 
-from etcd_dr.domain.changes.recording import KnownChanges
+from etcd_dr.domain.changes.recording import ChangeLogStatus
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
-_NOTHING = timedelta(0)
-_EVER = datetime.min.replace(tzinfo=UTC)
+_ZERO = timedelta(0)
+_MIN_TIME = datetime.min.replace(tzinfo=UTC)
 
 
 @dataclass(frozen=True, slots=True, order=True)
-class RestorePoint:
+class SnapshotTiming:
     """The timing of a snapshot. It contains the data as of `taken_at` and became restorable at `finished_at`."""
 
     finished_at: datetime
     taken_at: datetime
 
     @classmethod
-    def of(cls, taken_at: datetime, finished_at: datetime) -> RestorePoint:
+    def of(cls, taken_at: datetime, finished_at: datetime) -> SnapshotTiming:
         return cls(max(finished_at, taken_at), taken_at)
 
 
 @dataclass(frozen=True, slots=True)
-class Past:
+class RpoEvidence:
     """The backup history from which RPO compliance is computed.
 
     It should extend beyond the evaluated window, so that gaps at the edges are known in full.
@@ -56,42 +56,42 @@ class Past:
     - `monitored_since`: When the first snapshot was due.
     """
 
-    points: Sequence[RestorePoint]
-    doubtful: Sequence[RestorePoint] = ()
-    kept_at: Sequence[datetime] = ()
-    lines_since: datetime | None = None
-    changes: KnownChanges | None = None
+    points: Sequence[SnapshotTiming]
+    uncertain_points: Sequence[SnapshotTiming] = ()
+    retained_times: Sequence[datetime] = ()
+    deletions_recorded_since: datetime | None = None
+    changes: ChangeLogStatus | None = None
     policy: RetentionPolicy = field(default_factory=RetentionPolicy)
-    watching_since: datetime | None = None
+    monitored_since: datetime | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Stretch:
+class RpoGap:
     """A period in which the RPO was missed or, if `is_known` is false, cannot be evaluated.
 
     `taken_at` is the time of the newest restorable data at the start of the period. `length` counts only the part
     inside the evaluated window, although `start` and `end` may be outside it.
     """
 
-    begin: datetime
+    start: datetime
     end: datetime
     taken_at: datetime
     is_known: bool = True
-    is_open: bool = False
-    length: timedelta = _NOTHING
+    is_ongoing: bool = False
+    length: timedelta = _ZERO
 
     @property
     def ended_at(self) -> datetime | None:
-        return None if self.is_open else self.end
+        return None if self.is_ongoing else self.end
 
     @property
     def loss(self) -> timedelta | None:
         """The potential data loss at the end of the period, or None if it is unknown."""
         return self.end - self.taken_at if self.is_known else None
 
-    def within(self, since: datetime, until: datetime) -> timedelta:
+    def overlap(self, since: datetime, until: datetime) -> timedelta:
         """Return the duration of the overlap with the period from `since` to `until`."""
-        return max(min(self.end, until) - max(self.begin, since), _NOTHING)
+        return max(min(self.end, until) - max(self.start, since), _ZERO)
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,28 +102,28 @@ class RpoHistory:
     potential data loss. `gaps` is in chronological order.
     """
 
-    share_wanted: float
+    target_share: float
     window: timedelta
     since: datetime
     until: datetime
-    kept: timedelta = _NOTHING
-    missed: timedelta = _NOTHING
-    unknown: timedelta = _NOTHING
-    worst: timedelta = _NOTHING
+    met: timedelta = _ZERO
+    missed: timedelta = _ZERO
+    unknown: timedelta = _ZERO
+    worst: timedelta = _ZERO
     breaches: int = 0
-    stretches: tuple[Stretch, ...] = ()
+    gaps: tuple[RpoGap, ...] = ()
 
     @property
     def share(self) -> float | None:
         """The fraction of time in which the RPO was met, excluding unknown periods, or None if all of it is unknown."""
-        known = self.kept + self.missed
-        return self.kept / known if known else None
+        known = self.met + self.missed
+        return self.met / known if known else None
 
     @property
     def known_share(self) -> float:
         """The fraction of the period for which RPO compliance is known."""
         total = self.until - self.since
-        return (self.kept + self.missed) / total if total else 0.0
+        return (self.met + self.missed) / total if total else 0.0
 
     @property
     def allowed(self) -> timedelta:
@@ -131,7 +131,7 @@ class RpoHistory:
 
         It is based on the full window, because otherwise a new installation would exhaust it in the first minute.
         """
-        return (1.0 - self.share_wanted) * self.window
+        return (1.0 - self.target_share) * self.window
 
     @property
     def budget_left(self) -> float | None:
@@ -143,59 +143,61 @@ class RpoHistory:
         return 1.0 - self.missed / self.allowed
 
 
-def rpo_history(
-    evidence: Past, *, objective: timedelta, share_wanted: float, since: datetime, until: datetime, now: datetime
+def compute_rpo_history(
+    evidence: RpoEvidence, *, objective: timedelta, target_share: float, since: datetime, until: datetime, now: datetime
 ) -> RpoHistory | None:
     """Return RPO compliance from `since` to `until`, or None without data. `until` must not be later than `now`."""
     points = sorted(point for point in evidence.points if point.finished_at <= now)
-    started_at = min(filter(None, (evidence.watching_since, *(point.finished_at for point in points))), default=None)
+    started_at = min(filter(None, (evidence.monitored_since, *(point.finished_at for point in points))), default=None)
     if started_at is None or started_at >= until:
         return None
     window = until - since
     since = max(started_at, since)
-    classifier = _Memory.of(evidence, objective)
-    met = missed = unknown = worst = _NOTHING
+    classifier = _GapClassifier.of(evidence, objective)
+    met = missed = unknown = worst = _ZERO
     breaches = 0
-    gaps: list[Stretch] = []
-    for span in _with_log(_spans(points, begun=started_at, until=now), points, evidence.changes):
+    gaps: list[RpoGap] = []
+    for span in _split_by_change_log(
+        _spans_between_snapshots(points, started_at=started_at, until=now), points, evidence.changes
+    ):
         if min(span.end, until) <= max(span.start, since):
             continue
-        span_gaps = list(classifier.stretches(span))
-        span_breaches = [gap for gap in span_gaps if gap.is_known and gap.within(since, until)]
-        span_missed = sum((gap.within(since, until) for gap in span_breaches), _NOTHING)
-        span_unknown = sum((gap.within(since, until) for gap in span_gaps if not gap.is_known), _NOTHING)
+        span_gaps = list(classifier.find_gaps(span))
+        span_breaches = [gap for gap in span_gaps if gap.is_known and gap.overlap(since, until)]
+        span_missed = sum((gap.overlap(since, until) for gap in span_breaches), _ZERO)
+        span_unknown = sum((gap.overlap(since, until) for gap in span_gaps if not gap.is_known), _ZERO)
         met += min(span.end, until) - max(span.start, since) - span_missed - span_unknown
         missed += span_missed
         unknown += span_unknown
-        if span_missed > _NOTHING:
+        if span_missed > _ZERO:
             breaches += 1
-        worst = max([worst, *(_loss(gap, span, objective, until=until) for gap in span_breaches)])
+        worst = max([worst, *(_loss_at_breach_end(gap, span, objective, until=until) for gap in span_breaches)])
         if not (span_missed or span_unknown):
             worst = max(worst, span.loss_at(min(span.end, until)))
-        gaps += [gap for gap in span_gaps if gap.within(since, until)]
-    merged = tuple(replace(gap, length=gap.within(since, until)) for gap in _joined(gaps))
-    return RpoHistory(share_wanted, window, since, until, met, missed, unknown, worst, breaches, merged)
+        gaps += [gap for gap in span_gaps if gap.overlap(since, until)]
+    merged = tuple(replace(gap, length=gap.overlap(since, until)) for gap in _merge_adjacent(gaps))
+    return RpoHistory(target_share, window, since, until, met, missed, unknown, worst, breaches, merged)
 
 
-def point_of(snapshot: Snapshot) -> RestorePoint:
-    return RestorePoint.of(snapshot.taken_at, snapshot.restorable_since)
+def snapshot_timing(snapshot: Snapshot) -> SnapshotTiming:
+    return SnapshotTiming.of(snapshot.taken_at, snapshot.restorable_since)
 
 
-def _loss(breach: Stretch, span: _Span, objective: timedelta, *, until: datetime) -> timedelta:
+def _loss_at_breach_end(breach: RpoGap, span: _CoverageSpan, objective: timedelta, *, until: datetime) -> timedelta:
     """Return the potential data loss at the end of a breach, or a lower bound if an unknown snapshot may have
     existed.
     """
     end = min(breach.end, until)
-    is_exact = span.lag is not None or breach.begin == max(span.taken_at + objective, span.start)
-    return span.loss_at(end) if is_exact else objective + (end - breach.begin)
+    is_exact = span.lag is not None or breach.start == max(span.taken_at + objective, span.start)
+    return span.loss_at(end) if is_exact else objective + (end - breach.start)
 
 
-def _joined(gaps: Iterable[Stretch]) -> Iterator[Stretch]:
+def _merge_adjacent(gaps: Iterable[RpoGap]) -> Iterator[RpoGap]:
     """Merge adjacent gaps that are both confirmed or both unknown."""
     last = None
     for gap in gaps:
-        if last is not None and last.end == gap.begin and last.is_known == gap.is_known:
-            last = Stretch(last.begin, gap.end, last.taken_at, gap.is_known, gap.is_open)
+        if last is not None and last.end == gap.start and last.is_known == gap.is_known:
+            last = RpoGap(last.start, gap.end, last.taken_at, gap.is_known, gap.is_ongoing)
             continue
         if last is not None:
             yield last
@@ -205,7 +207,7 @@ def _joined(gaps: Iterable[Stretch]) -> Iterator[Stretch]:
 
 
 @dataclass(frozen=True, slots=True)
-class _Span:
+class _CoverageSpan:
     """A period during which the newest restorable data dated from `taken_at`.
 
     `next_taken_at` is the time of the next snapshot, if there is one. If changes were being recorded, `lag` is the
@@ -218,25 +220,29 @@ class _Span:
     next_taken_at: datetime | None = None
     lag: timedelta | None = None
 
-    def loss_at(self, moment: datetime) -> timedelta:
-        return self.lag if self.lag is not None else moment - self.taken_at
+    def loss_at(self, timestamp: datetime) -> timedelta:
+        return self.lag if self.lag is not None else timestamp - self.taken_at
 
 
-def _spans(points: Sequence[RestorePoint], *, begun: datetime, until: datetime) -> Iterator[_Span]:
+def _spans_between_snapshots(
+    points: Sequence[SnapshotTiming], *, started_at: datetime, until: datetime
+) -> Iterator[_CoverageSpan]:
     """Yield the periods between snapshots in order.
 
     Before the first snapshot, data loss is measured from `started_at`.
     """
-    start = begun
-    newest_taken_at = min([begun, *(point.taken_at for point in points[:1])])
+    start = started_at
+    newest_taken_at = min([started_at, *(point.taken_at for point in points[:1])])
     for point in points:
-        yield _Span(start, point.finished_at, newest_taken_at, point.taken_at)
+        yield _CoverageSpan(start, point.finished_at, newest_taken_at, point.taken_at)
         start = point.finished_at
         newest_taken_at = max(newest_taken_at, point.taken_at)
-    yield _Span(start, until, newest_taken_at)
+    yield _CoverageSpan(start, until, newest_taken_at)
 
 
-def _with_log(spans: Iterable[_Span], points: Sequence[RestorePoint], changes: KnownChanges | None) -> Iterator[_Span]:
+def _split_by_change_log(
+    spans: Iterable[_CoverageSpan], points: Sequence[SnapshotTiming], changes: ChangeLogStatus | None
+) -> Iterator[_CoverageSpan]:
     """Split the spans at the boundaries of change log recordings.
 
     A recording becomes usable when its base snapshot finishes. After it stops, its end serves as a restore point.
@@ -246,25 +252,25 @@ def _with_log(spans: Iterable[_Span], points: Sequence[RestorePoint], changes: K
         return
     finished_at = {point.taken_at: point.finished_at for point in points}
     recorded = [(finished_at.get(since, since), until) for since, until in changes.recorded]
-    lag = changes.terms.interval
-    covered_until = _EVER
+    lag = changes.settings.interval
+    covered_until = _MIN_TIME
     for span in spans:
         cursor = span.start
         for start, end in recorded:
             if min(end, span.end) <= max(start, cursor):
                 continue
             if start > cursor:
-                yield _Span(cursor, start, max(span.taken_at, covered_until), span.next_taken_at)
+                yield _CoverageSpan(cursor, start, max(span.taken_at, covered_until), span.next_taken_at)
             recorded_from = max(start, cursor)
             cursor = min(end, span.end)
             covered_until = cursor
-            yield _Span(recorded_from, cursor, cursor - lag, lag=lag)
+            yield _CoverageSpan(recorded_from, cursor, cursor - lag, lag=lag)
         if cursor < span.end or span.start == span.end:
-            yield _Span(cursor, span.end, max(span.taken_at, covered_until), span.next_taken_at)
+            yield _CoverageSpan(cursor, span.end, max(span.taken_at, covered_until), span.next_taken_at)
 
 
 @dataclass(frozen=True, slots=True)
-class _Memory:
+class _GapClassifier:
     """Distinguishes RPO breaches from periods that a deleted or untrusted snapshot may have covered.
 
     Every snapshot taken since `complete_from` is accounted for, because it was retained or its deletion was recorded.
@@ -278,71 +284,71 @@ class _Memory:
 
     objective: timedelta
     complete_from: datetime
-    doubtful: Sequence[RestorePoint] = ()
-    forgotten: tuple[datetime, datetime] | None = None
+    uncertain_points: Sequence[SnapshotTiming] = ()
+    expired_log: tuple[datetime, datetime] | None = None
     buckets: tuple[tuple[datetime, Callable[[datetime], datetime]], ...] = ()
 
     @classmethod
-    def of(cls, past: Past, objective: timedelta) -> _Memory:
-        policy = past.policy
-        newest_first = sorted(past.kept_at, reverse=True)
-        expired_log = past.changes.forgotten if past.changes is not None else None
+    def of(cls, evidence: RpoEvidence, objective: timedelta) -> _GapClassifier:
+        policy = evidence.policy
+        newest_first = sorted(evidence.retained_times, reverse=True)
+        expired_log = evidence.changes.pruned_period if evidence.changes is not None else None
         if policy.is_empty or not newest_first:  # retention deletes nothing until a verified snapshot exists
-            return cls(objective, _EVER, past.doubtful, expired_log)
+            return cls(objective, _MIN_TIME, evidence.uncertain_points, expired_log)
         keep_count = max(policy.keep_last, policy.min_restore_points, 1)
         cutoffs = [newest_first[min(keep_count, len(newest_first)) - 1]]
-        if past.lines_since:
-            cutoffs.append(past.lines_since)
+        if evidence.deletions_recorded_since:
+            cutoffs.append(evidence.deletions_recorded_since)
         if policy.keep_within is not None:
             kept_since = newest_first[0] - policy.keep_within
             cutoffs.append([taken_at for taken_at in newest_first if taken_at >= kept_since][-1])
         buckets = []
-        for count, start_of in ((policy.keep_hourly, _hour_of), (policy.keep_daily, _day_of)):
+        for count, start_of in ((policy.keep_hourly, _start_of_hour), (policy.keep_daily, _start_of_day)):
             in_zone = partial(start_of, zone=policy.time_zone)
             starts = list(dict.fromkeys(map(in_zone, newest_first)))[:count]
             if starts:
                 buckets.append((starts[-1], in_zone))
-        return cls(objective, min(cutoffs), past.doubtful, expired_log, tuple(buckets))
+        return cls(objective, min(cutoffs), evidence.uncertain_points, expired_log, tuple(buckets))
 
-    def stretches(self, span: _Span) -> Iterator[Stretch]:
+    def find_gaps(self, span: _CoverageSpan) -> Iterator[RpoGap]:
         """Yield the breaches and unknown periods within a span, in chronological order."""
         if span.lag is not None:
             if span.lag > self.objective:
-                yield Stretch(span.start, span.end, span.taken_at)
+                yield RpoGap(span.start, span.end, span.taken_at)
             return
         cursor = limit = min(max(span.taken_at + self.objective, span.start), span.end)
         is_ongoing = span.next_taken_at is None
-        for start, end in self._doubts(span, since=limit):
+        for start, end in self._uncertain_periods(span, since=limit):
             if start > cursor:
-                yield Stretch(cursor, start, span.taken_at)
+                yield RpoGap(cursor, start, span.taken_at)
             if end > max(start, cursor):
-                yield Stretch(
-                    max(start, cursor), end, span.taken_at, is_known=False, is_open=is_ongoing and end == span.end
+                yield RpoGap(
+                    max(start, cursor), end, span.taken_at, is_known=False, is_ongoing=is_ongoing and end == span.end
                 )
             cursor = max(cursor, end)
         if cursor < span.end:
-            yield Stretch(cursor, span.end, span.taken_at, is_open=is_ongoing)
+            yield RpoGap(cursor, span.end, span.taken_at, is_ongoing=is_ongoing)
 
-    def _doubts(self, span: _Span, *, since: datetime) -> list[tuple[datetime, datetime]]:
+    def _uncertain_periods(self, span: _CoverageSpan, *, since: datetime) -> list[tuple[datetime, datetime]]:
         """Return the sorted periods in which a deleted or untrusted backup may have satisfied the RPO."""
-        periods = [(point.finished_at, point.taken_at + self.objective) for point in self.doubtful]
-        if self.forgotten is not None:
-            periods.append(self.forgotten)
+        periods = [(point.finished_at, point.taken_at + self.objective) for point in self.uncertain_points]
+        if self.expired_log is not None:
+            periods.append(self.expired_log)
         if span.next_taken_at is not None:
             ends = [
                 start_of(span.next_taken_at) for first, start_of in self.buckets if start_of(span.taken_at) >= first
             ]
             # An unknown snapshot taken before `complete_from` could satisfy the RPO for at most `objective` longer.
             is_complete = self.complete_from <= span.taken_at
-            covered_until = _EVER if is_complete else self.complete_from + self.objective
+            covered_until = _MIN_TIME if is_complete else self.complete_from + self.objective
             periods.append((max([since, *ends]), covered_until))
         clipped = [(max(start, since), min(end, span.end)) for start, end in periods]
         return sorted((start, end) for start, end in clipped if start < end)
 
 
-def _hour_of(timestamp: datetime, *, zone: tzinfo) -> datetime:
+def _start_of_hour(timestamp: datetime, *, zone: tzinfo) -> datetime:
     return timestamp.astimezone(zone).replace(minute=0, second=0, microsecond=0).astimezone(UTC)
 
 
-def _day_of(timestamp: datetime, *, zone: tzinfo) -> datetime:
-    return _hour_of(timestamp.astimezone(zone).replace(hour=0), zone=zone)
+def _start_of_day(timestamp: datetime, *, zone: tzinfo) -> datetime:
+    return _start_of_hour(timestamp.astimezone(zone).replace(hour=0), zone=zone)

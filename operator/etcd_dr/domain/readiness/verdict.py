@@ -15,55 +15,60 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from etcd_dr.domain.changes.findings import judge_changes
-from etcd_dr.domain.changes.recording import KnownChanges, RecordingTerms
+from etcd_dr.domain.changes.findings import evaluate_change_log
+from etcd_dr.domain.changes.recording import ChangeLogStatus, RecordingSettings
+from etcd_dr.domain.external_backups.evaluation import evaluate_external_files
+from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger
 from etcd_dr.domain.findings import Finding, Severity
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
-from etcd_dr.domain.nodes.distributions import Server
+from etcd_dr.domain.nodes.distributions import DistributionServer
+from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeAccess
-from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.readiness.objectives import (
     ObjectiveStatus,
-    Outlook,
     RpoStatus,
     RtoBasis,
     RtoStatus,
-    judge_rpo,
-    judge_rto,
+    ScheduleForecast,
+    evaluate_rpo,
+    evaluate_rto,
 )
-from etcd_dr.domain.retention.policy import RetentionPolicy, expected_stay
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
-from etcd_dr.domain.snapshots.judgement import (
-    Judgement,
-    judge_age,
-    judge_clock,
-    judge_drills,
-    judge_newest,
-    judge_nothing_proven,
+from etcd_dr.domain.retention.policy import RetentionPolicy, forecast_retention
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.evaluation import (
+    BackupEvaluation,
+    evaluate_age,
+    evaluate_clock,
+    evaluate_drills,
+    evaluate_newest,
+    evaluate_nothing_verified,
 )
-from etcd_dr.domain.snapshots.key_files import closed_in
-from etcd_dr.domain.snapshots.keys import NO_KEYS, KeysAtHand, missing_for_the_next, needed_keys
+from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
+from etcd_dr.domain.snapshots.key_files import newest_key_file_problem
+from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys, needed_keys, unavailable_next_recipients
 from etcd_dr.domain.snapshots.manifest import CompanionsFacts, recipients_of
-from etcd_dr.domain.snapshots.proof import ProofLevel
-from etcd_dr.domain.snapshots.regressions import changes_in
-from etcd_dr.domain.snapshots.restore_rates import Rates
-from etcd_dr.domain.snapshots.signature_findings import judge_signatures
+from etcd_dr.domain.snapshots.mass_deletion import (
+    MassDeletionThresholds,
+    drop_between_snapshots,
+    find_unacknowledged_deletion,
+    undo_hint,
+)
+from etcd_dr.domain.snapshots.regressions import find_regressions
+from etcd_dr.domain.snapshots.restore_rates import RestoreRates
+from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.tripwire import TripwireTerms, fall_between_snapshots, open_trip, undo_step
-from etcd_dr.domain.text import count, hours
+from etcd_dr.domain.snapshots.verification import VerificationLevel
+from etcd_dr.domain.text import format_count, format_rough_duration
 from etcd_dr.domain.thresholds import Thresholds
-from etcd_dr.domain.watched.files import WatchLedger
-from etcd_dr.domain.watched.judgement import judge_files
 from etcd_dr.errors import Failure
 from etcd_dr.hints import ShellCommand, hint
 
-_SEE = hint("List the snapshots and their verification results:", ShellCommand("etcd-dr snapshot list"))
-_HALF = 50.0
+_LIST_SNAPSHOTS_HINT = hint("List the snapshots and their verification results:", ShellCommand("etcd-dr snapshot list"))
+_MASS_DELETION_PERCENT = 50.0
 
 
 @dataclass(frozen=True, slots=True)
-class ReadinessTerms:
+class ReadinessSettings:
     """The configuration that a cluster's readiness is evaluated against.
 
     Attributes:
@@ -87,9 +92,9 @@ class ReadinessTerms:
     trusts_signers: bool = True
     reading_max_age: timedelta = timedelta(minutes=30)
     mass_deletion_hold: timedelta = timedelta(days=7)
-    is_watched: bool = False
-    changes: RecordingTerms = field(default_factory=RecordingTerms)
-    server: Server | None = None
+    is_external: bool = False
+    changes: RecordingSettings = field(default_factory=RecordingSettings)
+    server: DistributionServer | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -107,33 +112,33 @@ class ReadinessFacts:
 
     cluster: str
     now: datetime
-    catalogue: Catalogue | None = None
+    catalog: Catalog | None = None
     read_at: datetime | None = None
     store_failure: Failure | None = None
     schedule_gap: timedelta | None = None
     next_start_at: datetime | None = None
     failures: int = 0
     quorum: Quorum | None = None
-    differences: tuple[Difference, ...] = ()
+    differences: tuple[EnvironmentDifference, ...] = ()
     node_access: tuple[NodeAccess, ...] | None = None
-    keys_at_hand: KeysAtHand = NO_KEYS
-    tripwire: TripwireTerms | None = None
+    available_keys: AvailableKeys = NO_KEYS
+    mass_deletion: MassDeletionThresholds | None = None
     policy: RetentionPolicy | None = None
-    watched: WatchLedger | None = None
-    changes: KnownChanges | None = None
-    terms: ReadinessTerms = ReadinessTerms()
+    external_backups: ExternalBackupLedger | None = None
+    changes: ChangeLogStatus | None = None
+    settings: ReadinessSettings = ReadinessSettings()
 
     @property
-    def stored(self) -> Catalogue:
-        return self.catalogue or Catalogue(self.cluster, ())
+    def catalog_or_empty(self) -> Catalog:
+        return self.catalog or Catalog(self.cluster, ())
 
     @property
     def source(self) -> Snapshot | None:
         """The newest verified snapshot, which a recovery would restore."""
-        return self.stored.newest_proven
+        return self.catalog_or_empty.newest_verified
 
 
-class Weight(StrEnum):
+class ReadinessSeverity(StrEnum):
     """The effect of a reason on the verdict, in ascending order. Use `rank` to compare values.
 
     `NOTE` has no effect. `WARNING` makes the verdict `yes-but`, `UNKNOWN` makes it `unknown`, and `BLOCKER` makes it
@@ -141,13 +146,13 @@ class Weight(StrEnum):
     """
 
     NOTE = "note"
-    RESERVATION = "reservation"
-    DOUBT = "doubt"
-    OBSTACLE = "obstacle"
+    WARNING = "reservation"
+    UNKNOWN = "doubt"
+    BLOCKER = "obstacle"
 
     @property
     def rank(self) -> int:
-        return list(Weight).index(self)
+        return list(ReadinessSeverity).index(self)
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,105 +164,105 @@ class ReadinessReason:
     """
 
     code: str
-    weight: Weight
+    severity: ReadinessSeverity
     summary: str
     next_step: str = ""
 
 
-Rule = Callable[[ReadinessFacts], Iterator[ReadinessReason]]
-_RULES: list[Rule] = []
+ReadinessRule = Callable[[ReadinessFacts], Iterator[ReadinessReason]]
+_RULES: list[ReadinessRule] = []
 
 
 def _note(code: str, summary: str, next_step: str = "") -> ReadinessReason:
-    return ReadinessReason(code, Weight.NOTE, summary, next_step)
+    return ReadinessReason(code, ReadinessSeverity.NOTE, summary, next_step)
 
 
-def _reservation(code: str, summary: str, next_step: str = "") -> ReadinessReason:
-    return ReadinessReason(code, Weight.RESERVATION, summary, next_step)
+def _warning(code: str, summary: str, next_step: str = "") -> ReadinessReason:
+    return ReadinessReason(code, ReadinessSeverity.WARNING, summary, next_step)
 
 
-def _doubt(code: str, summary: str, next_step: str = "") -> ReadinessReason:
-    return ReadinessReason(code, Weight.DOUBT, summary, next_step)
+def _unknown(code: str, summary: str, next_step: str = "") -> ReadinessReason:
+    return ReadinessReason(code, ReadinessSeverity.UNKNOWN, summary, next_step)
 
 
-def _obstacle(code: str, summary: str, next_step: str = "") -> ReadinessReason:
-    return ReadinessReason(code, Weight.OBSTACLE, summary, next_step)
+def _blocker(code: str, summary: str, next_step: str = "") -> ReadinessReason:
+    return ReadinessReason(code, ReadinessSeverity.BLOCKER, summary, next_step)
 
 
-def _judged(evaluation: Finding | Judgement) -> ReadinessReason:
-    build_reason = _note if evaluation.severity is Severity.INFO else _reservation
+def _to_reason(evaluation: Finding | BackupEvaluation) -> ReadinessReason:
+    build_reason = _note if evaluation.severity is Severity.INFO else _warning
     return build_reason(evaluation.code, evaluation.summary, evaluation.next_step)
 
 
-def _rule(rule: Rule) -> Rule:
+def _rule(rule: ReadinessRule) -> ReadinessRule:
     _RULES.append(rule)
     return rule
 
 
-def _on_source(rule: Callable[[ReadinessFacts, Snapshot], Iterator[ReadinessReason]]) -> Rule:
+def _snapshot_rule(rule: Callable[[ReadinessFacts, Snapshot], Iterator[ReadinessReason]]) -> ReadinessRule:
     """Register a rule that receives the newest verified snapshot and is skipped if there is none."""
     return _rule(lambda facts: rule(facts, facts.source) if facts.source is not None else iter(()))
 
 
-def reasons_for(facts: ReadinessFacts, rpo: RpoStatus | None, rto: RtoStatus | None) -> tuple[ReadinessReason, ...]:
+def collect_reasons(facts: ReadinessFacts, rpo: RpoStatus | None, rto: RtoStatus | None) -> tuple[ReadinessReason, ...]:
     """Run all rules and return their reasons, sorted by descending severity and then by rule order."""
     reasons = [reason for rule in _RULES for reason in rule(facts)]
     for code, objective in (("objective.rpo", rpo), ("objective.rto", rto)):
-        if objective is not None and objective.status in _OBJECTIVES:
-            reasons.append(_OBJECTIVES[objective.status](code, objective.reason, objective.next_step))
-    return tuple(sorted(reasons, key=lambda reason: -reason.weight.rank))
+        if objective is not None and objective.status in _OBJECTIVE_REASON_BUILDERS:
+            reasons.append(_OBJECTIVE_REASON_BUILDERS[objective.status](code, objective.reason, objective.next_step))
+    return tuple(sorted(reasons, key=lambda reason: -reason.severity.rank))
 
 
-_OBJECTIVES = {ObjectiveStatus.BROKEN: _reservation, ObjectiveStatus.AT_RISK: _note}
+_OBJECTIVE_REASON_BUILDERS = {ObjectiveStatus.BROKEN: _warning, ObjectiveStatus.AT_RISK: _note}
 
 
 @_rule
-def _store(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+def _check_store(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     failure = facts.store_failure
     read_at = facts.read_at
     if failure is not None:
         since = f" (last read {read_at:%Y-%m-%d %H:%M:%S} UTC)" if read_at else ""
         summary = f"cannot read the store{since}: {failure.message}"
-        yield _doubt("store.unreachable", summary, failure.next_step or _SEE)
+        yield _unknown("store.unreachable", summary, failure.next_step or _LIST_SNAPSHOTS_HINT)
     elif read_at is None:
-        yield _doubt("store.not_asked", "the store has not been read yet", "Check again in a moment.")
-    elif facts.now - read_at > facts.terms.reading_max_age:
-        summary = f"the store was last read {hours(facts.now - read_at)} ago, so its current contents are unknown"
-        yield _doubt("store.reading_old", summary, hint(_SEE, "Also check the operator's log."))
+        yield _unknown("store.not_asked", "the store has not been read yet", "Check again in a moment.")
+    elif facts.now - read_at > facts.settings.reading_max_age:
+        summary = f"the store was last read {format_rough_duration(facts.now - read_at)} ago, so its current contents are unknown"
+        yield _unknown("store.reading_old", summary, hint(_LIST_SNAPSHOTS_HINT, "Also check the operator's log."))
 
 
 @_rule
-def _hidden_snapshots(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    finding = judge_hidden(facts.stored)
+def _check_hidden_snapshots(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+    finding = evaluate_hidden(facts.catalog_or_empty)
     if finding is None:
         return
-    if facts.stored.hidden and facts.source is None:
-        yield _obstacle(finding.code, finding.summary, finding.next_step)
+    if facts.catalog_or_empty.hidden and facts.source is None:
+        yield _blocker(finding.code, finding.summary, finding.next_step)
     else:
-        yield _judged(finding)
+        yield _to_reason(finding)
 
 
 @_rule
-def _nothing_proven(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    if facts.catalogue is None or facts.source is not None:
+def _check_verified_snapshot_exists(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+    if facts.catalog is None or facts.source is not None:
         return
-    catalogue = facts.catalogue
-    limits = facts.terms.thresholds
-    evaluation = judge_nothing_proven(catalogue, now=facts.now, interval=facts.schedule_gap, thresholds=limits)
-    evaluation = evaluation.where_watched(is_watched=facts.terms.is_watched)
-    if catalogue.snapshots:
+    catalog = facts.catalog
+    limits = facts.settings.thresholds
+    evaluation = evaluate_nothing_verified(catalog, now=facts.now, interval=facts.schedule_gap, thresholds=limits)
+    evaluation = evaluation.with_external_hint(is_external=facts.settings.is_external)
+    if catalog.snapshots:
         code = "snapshot.none_proven"
-    elif catalogue.unsigned:
+    elif catalog.unsigned:
         code = "signature.none"
     else:
         code = "snapshot.none"
-    yield _obstacle(code, evaluation.summary, evaluation.next_step)
+    yield _blocker(code, evaluation.summary, evaluation.next_step)
 
 
 @_rule
-def _quorum(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+def _check_quorum(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     if facts.quorum is not None and facts.quorum.verdict is QuorumVerdict.LOST_MAY_RETURN:
-        yield _reservation(
+        yield _warning(
             "quorum.lost",
             f"quorum is lost: {facts.quorum.reason}",
             hint(
@@ -268,63 +273,67 @@ def _quorum(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
         )
 
 
-@_on_source
-def _newest(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
-    newest = facts.stored.newest or source
-    evaluation = judge_newest(newest, source).where_watched(is_watched=facts.terms.is_watched)
-    if not evaluation.is_well:
+@_snapshot_rule
+def _check_newest_snapshot(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
+    newest = facts.catalog_or_empty.newest or source
+    evaluation = evaluate_newest(newest, source).with_external_hint(is_external=facts.settings.is_external)
+    if not evaluation.is_ok:
         code = "snapshot.newest_damaged" if newest.is_damaged else "snapshot.newest_unproven"
-        yield _reservation(code, evaluation.summary, evaluation.next_step)
+        yield _warning(code, evaluation.summary, evaluation.next_step)
 
 
 @_rule
-def _mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+def _check_mass_deletion(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     """Report a mass deletion detected by the operator, or a large drop in key count between on-demand snapshots.
 
     Scheduled snapshots are not compared here. The operator monitors the key count between them, and can distinguish a
     sudden deletion from a gradual decline such as batch job cleanup.
     """
-    deletion = open_trip(facts.stored, hold=facts.terms.mass_deletion_hold, now=facts.now)
+    deletion = find_unacknowledged_deletion(
+        facts.catalog_or_empty, hold=facts.settings.mass_deletion_hold, now=facts.now
+    )
     if deletion is not None:
-        yield _reservation(
+        yield _warning(
             "data.mass_deletion",
-            f"{deletion.fall.percent:.0f}% of all keys were deleted at {deletion.fall.at:%Y-%m-%d %H:%M} UTC and may "
+            f"{deletion.drop.percent:.0f}% of all keys were deleted at {deletion.drop.at:%Y-%m-%d %H:%M} UTC and may "
             f"be missing from the newest snapshot; snapshot {deletion.snapshot_id} contains them",
-            hint("Review the deletion before you start a restore.", undo_step(deletion.fall)),
+            hint("Review the deletion before you start a restore.", undo_hint(deletion.drop)),
         )
         return
-    drop = fall_between_snapshots(facts.stored, facts.tripwire) if facts.tripwire is not None else None
-    if drop is None or drop.percent < _HALF:
+    drop = (
+        drop_between_snapshots(facts.catalog_or_empty, facts.mass_deletion) if facts.mass_deletion is not None else None
+    )
+    if drop is None or drop.percent < _MASS_DELETION_PERCENT:
         return
-    before, newest = [snapshot for snapshot in facts.stored.snapshots if snapshot.is_proven][-2:]
+    before, newest = [snapshot for snapshot in facts.catalog_or_empty.snapshots if snapshot.is_verified][-2:]
     if before.summary.reason == newest.summary.reason == "on-demand":
-        yield _reservation(
+        yield _warning(
             "data.mass_deletion",
-            f"the newest snapshot has {count(drop.keys_after, 'key')}, down from {drop.keys_before} in the previous "
+            f"the newest snapshot has {format_count(drop.keys_after, 'key')}, down from {drop.keys_before} in the previous "
             "snapshot",
             hint(
                 "If the deletion was unintentional, pin the previous snapshot:",
                 ShellCommand(f"etcd-dr snapshot pin {before.id}"),
-                undo_step(drop),
+                undo_hint(drop),
             ),
         )
 
 
 @_rule
-def _clock(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    if (evaluation := judge_clock(facts.stored, now=facts.now)) is not None:
-        yield _judged(evaluation)
+def _check_clock(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+    if (evaluation := evaluate_clock(facts.catalog_or_empty, now=facts.now)) is not None:
+        yield _to_reason(evaluation)
 
 
-@_on_source
-def _stale(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
+@_snapshot_rule
+def _check_snapshot_age(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
     gap = facts.schedule_gap
-    is_external = facts.terms.is_watched
-    evaluation = judge_age(
-        source.taken_at, now=facts.now, interval=gap, thresholds=facts.terms.thresholds, is_external=is_external
+    is_external = facts.settings.is_external
+    evaluation = evaluate_age(
+        source.taken_at, now=facts.now, interval=gap, thresholds=facts.settings.thresholds, is_external=is_external
     )
-    evaluation = evaluation.where_watched(is_watched=is_external)
-    is_stale = not evaluation.is_well and evaluation.age is not None and not facts.stored.new_beginning
+    evaluation = evaluation.with_external_hint(is_external=is_external)
+    is_stale = not evaluation.is_ok and evaluation.age is not None and not facts.catalog_or_empty.unresolved_reset
     if gap is None and is_external and not is_stale:
         summary = "the backup schedule is not known yet, so a daily schedule is assumed"
         yield _note(
@@ -334,8 +343,8 @@ def _stale(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]
             "etcd-dr.yaml.",
         )
     elif gap is None and not is_external:
-        so_far = f" ({hours(evaluation.age)} so far)" if evaluation.age is not None else ""
-        yield _reservation(
+        so_far = f" ({format_rough_duration(evaluation.age)} so far)" if evaluation.age is not None else ""
+        yield _warning(
             "schedule.none",
             f"no snapshot schedule is configured, so the potential data loss keeps growing{so_far}",
             hint(
@@ -344,35 +353,35 @@ def _stale(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]
             ),
         )
     elif is_stale:
-        yield _reservation("snapshot.stale", evaluation.summary, evaluation.next_step)
+        yield _warning("snapshot.stale", evaluation.summary, evaluation.next_step)
 
 
 @_rule
-def _files_and_changes(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+def _check_external_backups_and_change_log(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     verified_at = facts.source.taken_at if facts.source is not None else None
-    if facts.watched is not None:
-        yield from map(_judged, judge_files(facts.watched, good_at=verified_at))
+    if facts.external_backups is not None:
+        yield from map(_to_reason, evaluate_external_files(facts.external_backups, last_good_at=verified_at))
     if facts.changes is not None:
-        yield from map(_judged, judge_changes(facts.changes, proven_at=verified_at))
+        yield from map(_to_reason, evaluate_change_log(facts.changes, newest_verified_at=verified_at))
 
 
 @_rule
-def _failing(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+def _check_failed_runs(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     if facts.failures:
         runs = "scheduled snapshot" if facts.failures == 1 else f"{facts.failures} scheduled snapshots"
-        yield _reservation(
+        yield _warning(
             "snapshot.failing",
             f"the last {runs} failed, so the next snapshot may also fail",
             hint("Take a snapshot manually to see the error:", ShellCommand("etcd-dr snapshot save")),
         )
 
 
-@_on_source
-def _node_access(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReason]:
-    if facts.terms.server is not None:
+@_snapshot_rule
+def _check_node_access(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReason]:
+    if facts.settings.server is not None:
         return  # k3s, RKE2 and k0s are restored with their own commands
     if not facts.node_access:
-        build_reason = _note if facts.node_access is None else _reservation
+        build_reason = _note if facts.node_access is None else _warning
         yield build_reason(
             "nodes.not_checked",
             "access to the nodes was not checked, so it is unknown whether a restore can start",
@@ -388,29 +397,29 @@ def _node_access(facts: ReadinessFacts, _source: Snapshot) -> Iterator[Readiness
             nodes_by_cause.setdefault(node.failure.message, []).append(node.name)
             hints.setdefault(node.failure.message, node.failure.next_step)
     has_no_access = all(node.failure is not None for node in facts.node_access)
-    build_reason = _obstacle if has_no_access else _reservation
+    build_reason = _blocker if has_no_access else _warning
     for cause, names in nodes_by_cause.items():
         summary = f"cannot access {', '.join(names) or 'the nodes'} from this machine for a restore: {cause}"
         yield build_reason("nodes.no_access", summary, hints[cause])
 
 
 @_rule
-def _surroundings(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+def _check_environment(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     for difference in facts.differences:
-        build_reason = _reservation if difference.hinders else _note
+        build_reason = _warning if difference.hinders else _note
         yield build_reason(difference.code, difference.summary, difference.before or difference.after)
 
 
-@_on_source
-def _drills(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReason]:
-    catalogue = facts.stored
-    drilled_at = catalogue.last_good_drill_at
-    recovered = catalogue.recovered
-    evaluation = judge_drills(catalogue, now=facts.now, max_age=facts.terms.drill_max_age)
-    if not evaluation.is_well:
-        yield _judged(evaluation)
+@_snapshot_rule
+def _check_drills(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReason]:
+    catalog = facts.catalog_or_empty
+    drilled_at = catalog.last_good_drill_at
+    recovered = catalog.recovered
+    evaluation = evaluate_drills(catalog, now=facts.now, max_age=facts.settings.drill_max_age)
+    if not evaluation.is_ok:
+        yield _to_reason(evaluation)
     elif recovered is not None and (drilled_at is None or recovered.at > drilled_at):
-        since = hours(facts.now - recovered.at)
+        since = format_rough_duration(facts.now - recovered.at)
         summary = (
             f"the cluster was recovered from snapshot {recovered.snapshot_id} {since} ago, which counts as a "
             "successful drill"
@@ -418,25 +427,25 @@ def _drills(facts: ReadinessFacts, _source: Snapshot) -> Iterator[ReadinessReaso
         yield _note("recovery.proven", summary)
 
 
-@_on_source
-def _key_never_tried(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
+@_snapshot_rule
+def _check_key_tested(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
     """Warn if there is no evidence that a private key for the snapshot is available.
 
     Decrypting another snapshot counts as evidence if all of its recipients are also recipients of `source`.
     """
     keys = recipients_of(source.manifest.stages)
-    recovered = facts.stored.recovered
+    recovered = facts.catalog_or_empty.recovered
     decrypted = (
         snapshot
-        for snapshot in facts.stored.snapshots
-        if snapshot.opened_at or (recovered and recovered.snapshot_id == snapshot.summary.id)
+        for snapshot in facts.catalog_or_empty.snapshots
+        if snapshot.decrypted_at or (recovered and recovered.snapshot_id == snapshot.summary.id)
     )
     was_decrypted = any(
         snapshot.is_encrypted and keys.issuperset(snapshot.summary.recipients) for snapshot in decrypted
     )
-    has_key = bool(keys & facts.keys_at_hand.recipients)
+    has_key = bool(keys & facts.available_keys.recipients)
     if source.summary.is_encrypted and not was_decrypted and not has_key:
-        yield _reservation(
+        yield _warning(
             "key.never_tried",
             "the private key may be unavailable: no successful snapshot decryption has been recorded",
             hint(
@@ -448,27 +457,27 @@ def _key_never_tried(facts: ReadinessFacts, source: Snapshot) -> Iterator[Readin
 
 
 @_rule
-def _keys_not_at_hand(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+def _check_keys_available(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     """Report snapshots whose private keys are unavailable.
 
     A missing key for older snapshots is only a note, because that is normal after a key rotation.
     """
-    catalogue = facts.stored
+    catalog = facts.catalog_or_empty
     source = facts.source
-    keys = facts.keys_at_hand
-    retained_changes = facts.changes.kept if facts.changes is not None else None
-    for needed in needed_keys(catalogue.snapshots, keys):
+    keys = facts.available_keys
+    retained_changes = facts.changes.retained if facts.changes is not None else None
+    for needed in needed_keys(catalog.snapshots, keys):
         ids = needed.snapshot_ids
-        retention = expected_stay(
-            catalogue, ids, facts.policy, now=facts.now, interval=facts.schedule_gap, changes=retained_changes
+        retention = forecast_retention(
+            catalog, ids, facts.policy, now=facts.now, interval=facts.schedule_gap, changes=retained_changes
         )
         summary = f"{needed.summary}; {retention}" if retention is not None else needed.summary
-        if needed.is_at_hand is False and source is not None and str(source.id) in ids:
-            yield _reservation("key.not_at_hand", summary, needed.next_step)
+        if needed.is_available is False and source is not None and str(source.id) in ids:
+            yield _warning("key.not_at_hand", summary, needed.next_step)
         else:
             yield _note("key.of_older", summary, needed.next_step)
-    if missing_recipients := missing_for_the_next(catalogue.snapshots, keys):
-        yield _reservation(
+    if missing_recipients := unavailable_next_recipients(catalog.snapshots, keys):
+        yield _warning(
             "key.next_not_at_hand",
             f"the next snapshot will require the private key for {' or '.join(sorted(missing_recipients))}, which is "
             "not available",
@@ -480,24 +489,24 @@ def _keys_not_at_hand(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
         )
 
 
-@_on_source
-def _companions(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
+@_snapshot_rule
+def _check_companion_files(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
     companions = source.manifest.companions
-    server = facts.terms.server
+    server = facts.settings.server
     if server is not None and server.token_file:
-        yield _server_token(server, companions, is_watched=facts.terms.is_watched)
+        yield _server_token_reason(server, companions, is_external=facts.settings.is_external)
     if companions is not None and companions.missing:
         names = ", ".join(entry.name for entry in companions.missing[:3])
         more = f" and {len(companions.missing) - 3} more" if len(companions.missing) > 3 else ""
         summary = f"companion files that a recovery requires are missing from the snapshot: {names}{more}"
-        yield _reservation(
+        yield _warning(
             "companions.missing",
             summary,
             hint("Show which files are missing and why:", ShellCommand(f"etcd-dr snapshot show {source.id}")),
         )
-    elif companions is None and facts.terms.keeps_companions:
+    elif companions is None and facts.settings.keeps_companions:
         summary = "the snapshot includes none of the configured companion files"
-        yield _reservation(
+        yield _warning(
             "companions.missing",
             summary,
             hint("Take a new snapshot that includes them:", ShellCommand("etcd-dr snapshot save")),
@@ -508,12 +517,14 @@ def _companions(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessRe
             "the nodes' certificates and manifests are not stored with the snapshots, so a recovery on new machines "
             "needs another copy of them",
             ""
-            if facts.terms.is_watched
+            if facts.settings.is_external
             else "To store them with each snapshot, configure `companions` in etcd-dr.yaml.",
         )
 
 
-def _server_token(server: Server, companions: CompanionsFacts | None, *, is_watched: bool) -> ReadinessReason:
+def _server_token_reason(
+    server: DistributionServer, companions: CompanionsFacts | None, *, is_external: bool
+) -> ReadinessReason:
     """Report that a restore requires the server token, which k3s and RKE2 use to encrypt their stored certificates.
 
     For external backups, this is only a note because the token is checked against the backup files separately.
@@ -522,9 +533,9 @@ def _server_token(server: Server, companions: CompanionsFacts | None, *, is_watc
     file = server.token_file
     steps = "See `etcd-dr docs restore-an-external-backup` for the restore procedure."
     summary = f"restoring requires the {server.distribution.name} restore command and the server token"
-    if is_watched or any(entry.name.endswith(file) for entry in (companions.files if companions else ())):
+    if is_external or any(entry.name.endswith(file) for entry in (companions.files if companions else ())):
         return _note(code, summary, steps)
-    return _reservation(
+    return _warning(
         code,
         f"{summary}, but the token is not stored with the snapshots",
         f"Add {file} to companions.files in etcd-dr.yaml, and keep a copy outside the cluster. {steps}",
@@ -532,14 +543,14 @@ def _server_token(server: Server, companions: CompanionsFacts | None, *, is_watc
 
 
 @_rule
-def _changes(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    yield from map(_judged, changes_in(facts.stored.snapshots))
+def _check_regressions(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+    yield from map(_to_reason, find_regressions(facts.catalog_or_empty.snapshots))
 
 
 @_rule
-def _pins(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+def _check_pins(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
     """Report damaged pinned snapshots. Users rely on them, and the other rules check only the newest snapshot."""
-    for snapshot in facts.stored.snapshots:
+    for snapshot in facts.catalog_or_empty.snapshots:
         if snapshot.pin is not None and snapshot.is_damaged:
             reason = snapshot.pin.reason or "no reason given"
             summary = (
@@ -556,14 +567,14 @@ def _pins(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
 
 
 @_rule
-def _key_files(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    if (undecryptable := closed_in(facts.stored)) is not None:
-        yield _reservation("secrets.closed", undecryptable.summary, undecryptable.next_step)
+def _check_key_files(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+    if (undecryptable := newest_key_file_problem(facts.catalog_or_empty)) is not None:
+        yield _warning("secrets.closed", undecryptable.summary, undecryptable.next_step)
 
 
-@_on_source
-def _level(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
-    if source.level is not None and source.level.rank < ProofLevel.CONSISTENT.rank:
+@_snapshot_rule
+def _check_verification_level(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]:
+    if source.level is not None and source.level.rank < VerificationLevel.CONSISTENT.rank:
         yield _note(
             "snapshot.not_compared",
             "the snapshot passed the integrity check, but its contents were not compared with the live members",
@@ -572,19 +583,25 @@ def _level(facts: ReadinessFacts, source: Snapshot) -> Iterator[ReadinessReason]
                 ShellCommand("etcd-dr snapshot verify --level consistent"),
             ),
         )
-    if sum(snapshot.is_proven and facts.stored.counts(snapshot) for snapshot in facts.stored.snapshots) == 1:
+    if (
+        sum(
+            snapshot.is_verified and facts.catalog_or_empty.has_cluster_data(snapshot)
+            for snapshot in facts.catalog_or_empty.snapshots
+        )
+        == 1
+    ):
         yield _note("snapshot.only_one", "only one verified snapshot exists, so there is no fallback copy")
 
 
 @_rule
-def _signatures(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
-    yield from map(_judged, judge_signatures(facts.stored))
-    if not facts.terms.trusts_signers and facts.source is not None:
+def _check_signatures(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
+    yield from map(_to_reason, evaluate_signatures(facts.catalog_or_empty))
+    if not facts.settings.trusts_signers and facts.source is not None:
         next_step = hint(
             "Generate a signing key, then add its public key to trust.signers:",
             ShellCommand("etcd-dr keygen --signing --to signing.key"),
         )
-        if facts.stored.is_signed_unasked:
+        if facts.catalog_or_empty.has_unchecked_signatures:
             next_step = (
                 "The snapshots are already signed. Add the signer's public key to trust.signers, or specify it with "
                 "--signer FILE."
@@ -597,7 +614,7 @@ def _signatures(facts: ReadinessFacts) -> Iterator[ReadinessReason]:
         )
 
 
-class Recoverable(StrEnum):
+class ReadinessVerdict(StrEnum):
     """The readiness verdict. The members must be in the same order as the corresponding `ReadinessSeverity` members.
 
     `UNKNOWN` means that the store cannot currently be read, so its last known state is reported.
@@ -609,18 +626,23 @@ class Recoverable(StrEnum):
     NO = "no"
 
     @property
-    def words(self) -> str:
+    def label(self) -> str:
         """The verdict for display: `yes`, `yes, with warnings`, `unknown` or `no`."""
-        return "yes, with warnings" if self is Recoverable.YES_BUT else self.value
+        return "yes, with warnings" if self is ReadinessVerdict.YES_BUT else self.value
 
     @property
     def exit_status(self) -> int:
         """The Nagios-style exit status: 0 for yes, 1 for yes with warnings, 2 for no and 3 for unknown."""
-        return {Recoverable.YES: 0, Recoverable.YES_BUT: 1, Recoverable.NO: 2, Recoverable.UNKNOWN: 3}[self]
+        return {
+            ReadinessVerdict.YES: 0,
+            ReadinessVerdict.YES_BUT: 1,
+            ReadinessVerdict.NO: 2,
+            ReadinessVerdict.UNKNOWN: 3,
+        }[self]
 
 
 @dataclass(frozen=True, slots=True)
-class Estimate:
+class RecoveryTimeEstimate:
     """The estimated duration of a recovery from a snapshot, excluding human response time.
 
     `restore_seconds` covers downloading, verifying and restoring the snapshot, and starting etcd. `nodes_seconds`
@@ -648,38 +670,40 @@ class Readiness:
     """
 
     cluster: str
-    judged_at: datetime
+    evaluated_at: datetime
     as_of: datetime | None
-    answer: Recoverable
+    verdict: ReadinessVerdict
     source: Snapshot | None
     rpo: RpoStatus | None
     rto: RtoStatus | None
-    estimate: Estimate | None
+    estimate: RecoveryTimeEstimate | None
     reasons: tuple[ReadinessReason, ...]
 
     @property
     def summary(self) -> str:
         """The verdict and its most severe reason, on one line."""
-        first = next((reason.summary for reason in self.reasons if reason.weight is not Weight.NOTE), "")
-        return f"{self.answer.words}: {first}" if first else self.answer.words
+        first = next((reason.summary for reason in self.reasons if reason.severity is not ReadinessSeverity.NOTE), "")
+        return f"{self.verdict.label}: {first}" if first else self.verdict.label
 
 
-def judge_readiness(facts: ReadinessFacts) -> Readiness:
+def evaluate_readiness(facts: ReadinessFacts) -> Readiness:
     """Evaluate a cluster's readiness. The most severe reason determines the verdict, which is `YES` by default."""
     source = facts.source
-    settings = facts.terms
+    settings = facts.settings
     rpo = rto = estimate = None
-    if facts.catalogue is not None and source is not None:
-        forecast = Outlook(facts.next_start_at, facts.schedule_gap, facts.failures)
-        rpo = judge_rpo(facts.catalogue, settings.rpo_objective, now=facts.now, outlook=forecast, changes=facts.changes)
-        rto = judge_rto(facts.catalogue, settings.rto_objective)
-        estimate = _estimate(source, rto, platform=settings.platform) if settings.server is None else None
-    reasons = reasons_for(facts, rpo, rto)
+    if facts.catalog is not None and source is not None:
+        forecast = ScheduleForecast(facts.next_start_at, facts.schedule_gap, facts.failures)
+        rpo = evaluate_rpo(
+            facts.catalog, settings.rpo_objective, now=facts.now, outlook=forecast, changes=facts.changes
+        )
+        rto = evaluate_rto(facts.catalog, settings.rto_objective)
+        estimate = _estimate_recovery_time(source, rto, platform=settings.platform) if settings.server is None else None
+    reasons = collect_reasons(facts, rpo, rto)
     return Readiness(
         cluster=facts.cluster,
-        judged_at=facts.now,
+        evaluated_at=facts.now,
         as_of=facts.read_at,
-        answer=list(Recoverable)[reasons[0].weight.rank if reasons else 0],
+        verdict=list(ReadinessVerdict)[reasons[0].severity.rank if reasons else 0],
         source=source,
         rpo=rpo,
         rto=rto,
@@ -688,14 +712,14 @@ def judge_readiness(facts: ReadinessFacts) -> Readiness:
     )
 
 
-def _estimate(source: Snapshot, rto: RtoStatus, *, platform: str) -> Estimate | None:
+def _estimate_recovery_time(source: Snapshot, rto: RtoStatus, *, platform: str) -> RecoveryTimeEstimate | None:
     if rto.expected is None or rto.basis is None:
         return None
-    rates = Rates.observed((), platform=platform)
+    rates = RestoreRates.observed((), platform=platform)
     members = max(1, sum(not member.is_learner for member in source.manifest.topology))
     size_bytes = source.summary.database_bytes
     install_seconds = (members + 1) // 2 * size_bytes / rates.place_bytes_per_second  # two nodes at a time
-    return Estimate(
+    return RecoveryTimeEstimate(
         restore_seconds=rto.expected.total_seconds(),
         nodes_seconds=rates.fence_seconds + rates.stop_seconds + install_seconds,
         basis=rto.basis,

@@ -5,33 +5,33 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_dr.domain.recovery.assessment import Assessment
-from etcd_dr.domain.recovery.candidate import Candidate, Way
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 
 
 def less_destructive_methods(
     assessment: Assessment, candidates: Sequence[Candidate], *, restore_revision: int | None
 ) -> list[Candidate]:
     """Return the possible methods that keep, or may keep, more data than a restore to `restore_revision`."""
-    if any(candidate.way is Way.RESTORE and candidate.is_recommended for candidate in candidates):
+    if any(candidate.way is RecoveryMethod.RESTORE and candidate.is_recommended for candidate in candidates):
         return []
 
     def may_keep_more(candidate: Candidate) -> bool:
-        if candidate.is_recommended or candidate.way is Way.RESERVE:
+        if candidate.is_recommended or candidate.way is RecoveryMethod.RESERVE:
             return True
-        if candidate.way is Way.REBUILD:
+        if candidate.way is RecoveryMethod.REBUILD:
             revision = assessment.member(candidate.target).revision
             return revision is None or restore_revision is None or revision >= restore_revision
         # The other methods continue with the cluster's current data, which may be less than the store has.
-        return assessment.setback is None
+        return assessment.regression is None
 
     methods = [
         candidate
         for candidate in candidates
-        if candidate.is_possible and candidate.way not in (Way.NOTHING, Way.RESTORE)
+        if candidate.is_possible and candidate.way not in (RecoveryMethod.NOTHING, RecoveryMethod.RESTORE)
     ]
     return list(filter(may_keep_more, methods))
 
 
-def serves_its_data(assessment: Assessment) -> bool:
+def is_serving_without_data_loss(assessment: Assessment) -> bool:
     """Return whether the cluster has quorum and is not known to have lost data."""
-    return assessment.is_held and assessment.setback is None
+    return assessment.has_quorum and assessment.regression is None

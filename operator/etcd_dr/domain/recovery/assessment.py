@@ -18,27 +18,27 @@ from datetime import datetime
 from enum import StrEnum
 
 from etcd_dr.domain.changes.change_log import ChangeLog
-from etcd_dr.domain.cluster import Member, id_text, quorum_size
+from etcd_dr.domain.cluster import Member, format_etcd_id, quorum_size
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer, EndpointObservation, Observation
-from etcd_dr.domain.nodes.distributions import Server
-from etcd_dr.domain.nodes.etcd import DataState, Launch
-from etcd_dr.domain.nodes.owners import Owner
-from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, Observation, ProbeResult
+from etcd_dr.domain.nodes.distributions import DistributionServer
+from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
+from etcd_dr.domain.nodes.owners import OwningController
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.domain.recovery.problems import combine_problems, problem_advice, problem_summary
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.raised_revisions import Written, revisions_between
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions, revisions_between
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
-from etcd_dr.domain.text import count
+from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
+from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 
 
-class Statement(StrEnum):
+class UserDeclaration(StrEnum):
     """The state that the user declared, with `--lost` or `--intact`, for a member that cannot be inspected."""
 
     LOST = "lost"
@@ -79,7 +79,7 @@ class MemberVerdict(StrEnum):
         return _VERDICT_LABELS.get(self, self.value)
 
     @property
-    def is_lost_for_good(self) -> bool:
+    def is_permanently_lost(self) -> bool:
         return self in (MemberVerdict.DAMAGED, MemberVerdict.FOREIGN, MemberVerdict.WIPED, MemberVerdict.SAID_LOST)
 
     @property
@@ -94,7 +94,7 @@ class MemberVerdict(StrEnum):
         )
 
     @property
-    def answers(self) -> bool:
+    def is_reachable(self) -> bool:
         return self in (MemberVerdict.HEALTHY, MemberVerdict.ANSWERS, MemberVerdict.LEARNER)
 
 
@@ -152,38 +152,38 @@ class MemberAssessment:
     client_urls: tuple[str, ...]
     verdict: MemberVerdict
     evidence: tuple[str, ...]
-    statement: Statement | None = None
+    declaration: UserDeclaration | None = None
     contradiction: str = ""
     cause: Cause = Cause.NONE
     revision: int | None = None
     raft_term: int | None = None
     applied_index: int | None = None
     database_bytes: int | None = None
-    node_state: Answer[NodeReport] = NOT_ASKED
+    node_state: ProbeResult[NodeReport] = NOT_PROBED
     can_be_source: bool = False
     endpoint: str = ""
     version: str | None = None
     alarms: tuple[str, ...] = ()
     is_leader: bool = False
     is_live: bool = False
-    history: int | None = None
-    began_anew: bool = False
-    is_outlived: bool = False
+    data_cluster_id: int | None = None
+    is_rebootstrapped: bool = False
+    predates_rebootstrap: bool = False
     predates_recovery: bool = False
-    refuses_us: bool = False
+    rejects_client: bool = False
     member: Member | None = None
-    look: NodeLook | None = None
-    seen: EndpointObservation | None = None
-    foreign: EndpointObservation | None = None
-    tried: tuple[EndpointObservation, ...] = ()
+    inspection: NodeInspection | None = None
+    observation: EndpointObservation | None = None
+    foreign_observation: EndpointObservation | None = None
+    failed_endpoints: tuple[EndpointObservation, ...] = ()
 
     @property
-    def launch(self) -> Launch | None:
+    def launch(self) -> LaunchConfig | None:
         """The etcd startup settings on the member's node, or None if they are unknown."""
         return self.node_state.value.etcd if self.node_state.value else None
 
     @property
-    def launched_name(self) -> str:
+    def configured_name(self) -> str:
         """The member name from the node's etcd settings, falling back to `name`.
 
         A learner that has never started has no name in the member list.
@@ -191,7 +191,7 @@ class MemberAssessment:
         return self.launch.member_name if self.launch is not None and self.launch.member_name else self.name
 
     @property
-    def why_not_started(self) -> str:
+    def start_obstacle(self) -> str:
         """The reason why it is unsafe to start etcd on this node with any data, or an empty string."""
         if self.launch is None or not self.launch.forces_new_cluster:
             return ""
@@ -206,7 +206,7 @@ class MemberAssessment:
         return self.is_live and self.verdict is not MemberVerdict.FOREIGN
 
     @property
-    def is_silent(self) -> bool:
+    def is_unresponsive(self) -> bool:
         """Whether etcd is running but not responding, for example because it hangs or is waiting for its peers."""
         state = self.node_state.value
         return not self.is_live and state is not None and state.is_running is True
@@ -235,7 +235,7 @@ class MemberAssessment:
         return self.data is not None and not self.data.is_empty
 
     @property
-    def is_witness(self) -> bool:
+    def has_cluster_data(self) -> bool:
         """Whether the member responds or has data on disk, and is neither wiped nor part of another cluster."""
         is_foreign_or_wiped = self.verdict in (MemberVerdict.FOREIGN, MemberVerdict.WIPED)
         return (self.is_live or self.has_data) and not is_foreign_or_wiped
@@ -253,7 +253,7 @@ class QuorumStatus(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Setback:
+class RevisionRegression:
     """Evidence that the cluster is missing data that it once had, for example after a bootstrap on empty disks.
 
     - `loss_description` describes the data that remains lost if no action is taken.
@@ -264,7 +264,7 @@ class Setback:
     """
 
     finding: str
-    lost: str
+    loss_description: str
     new_revisions: int
     advice: str = ""
     command: str = ""
@@ -309,28 +309,28 @@ class Assessment:
     members: tuple[MemberAssessment, ...]
     quorum: QuorumStatus
     reason: str
-    would_tell: tuple[str, ...] = ()
+    diagnostic_steps: tuple[str, ...] = ()
     etcd_version: str | None = None
-    highest_revision_seen: int | None = None
+    highest_observed_revision: int | None = None
     last_alive_at: datetime | None = None
     notes: tuple[str, ...] = ()
     known_cluster_ids: tuple[int, ...] = ()
-    dispute: str = ""
-    statements: Mapping[str, Statement] = field(default_factory=dict)
+    data_conflict: str = ""
+    declarations: Mapping[str, UserDeclaration] = field(default_factory=dict)
     alarms: tuple[str, ...] = ()
-    blinded: str = ""
-    own_revision: int | None = None
-    written: tuple[Written, ...] = ()
-    urgent: tuple[str, ...] = ()
-    setback: Setback | None = None
-    server: Server | None = None
+    access_problem: str = ""
+    highest_member_revision: int | None = None
+    written_revisions: tuple[WrittenRevisions, ...] = ()
+    urgent_actions: tuple[str, ...] = ()
+    regression: RevisionRegression | None = None
+    server: DistributionServer | None = None
 
     def revisions_between(self, after: int | None, up_to: int | None) -> int | None:
         """Return the number of revisions written in the range, or None if a revision bump makes it unknown."""
-        return revisions_between(self.written, after=after or 0, up_to=up_to or 0)
+        return revisions_between(self.written_revisions, after=after or 0, up_to=up_to or 0)
 
     @property
-    def is_held(self) -> bool:
+    def has_quorum(self) -> bool:
         return self.quorum is QuorumStatus.HELD
 
     @property
@@ -339,24 +339,26 @@ class Assessment:
 
         Reports give this warning priority over the quorum status.
         """
-        if self.setback is not None and self.is_held:
+        if self.regression is not None and self.has_quorum:
             return "DATA LOSS: the cluster is running, but data that it previously stored is missing"
-        if self.setback is not None:
+        if self.regression is not None:
             return "DATA LOSS: quorum is lost, and starting the members will not recover all of the cluster's data"
-        if not self.is_held:
+        if not self.has_quorum:
             return ""
-        cluster_revision = self.own_revision or 0
-        if ahead := [m.name for m in self.rivals if m.is_outlived or (m.revision or 0) > cluster_revision]:
+        cluster_revision = self.highest_member_revision or 0
+        if ahead := [
+            m.name for m in self.foreign_members if m.predates_rebootstrap or (m.revision or 0) > cluster_revision
+        ]:
             return f"POSSIBLE DATA LOSS: the running cluster may be missing data that is stored on {', '.join(ahead)}"
-        return "the members have conflicting data" if self.dispute else ""
+        return "the members have conflicting data" if self.data_conflict else ""
 
     @property
     def is_talos(self) -> bool:
         """Whether the nodes are managed through the Talos machine API instead of a shell."""
-        return platform_named(self.platform).has_machine_api
+        return get_platform(self.platform).has_machine_api
 
     @property
-    def owners(self) -> tuple[Owner, ...]:
+    def owners(self) -> tuple[OwningController, ...]:
         """The controllers and tools that also modify the members' StatefulSet or data, including paused ones."""
         states = (member.node_state.value for member in self.members)
         return next((state.owners for state in states if state is not None and state.owners), ())
@@ -367,22 +369,24 @@ class Assessment:
         states = (member.node_state.value for member in self.members)
         return next((state.pods for state in states if state is not None and state.pods is not None), None)
 
-    def pasted(self, command: str, member: MemberAssessment) -> str:
+    def format_command(self, command: str, member: MemberAssessment) -> str:
         """Fill in a command's namespace and pod placeholders for `member`, if etcd runs in a StatefulSet."""
         if self.pods is None:
             return command
         serving = (other.node for other in self.members if other.verdict is MemberVerdict.HEALTHY and other.node)
-        return self.pods.named_in(command, pod=member.node or "POD", serving=next(serving, "POD"))
+        return self.pods.fill_placeholders(command, pod=member.node or "POD", serving=next(serving, "POD"))
 
     @property
-    def two_clusters(self) -> str:
+    def split_brain_problem(self) -> str:
         """A problem description if the Talos nodes report different member lists, or an empty string."""
         member_ids_by_node = {
             m.node: m.talos.listed_ids for m in self.members if m.talos is not None and m.talos.listed_ids
         }
         if len(set(member_ids_by_node.values())) < 2:
             return ""
-        details = "; ".join(f"{node} lists {', '.join(map(id_text, ids))}" for node, ids in member_ids_by_node.items())
+        details = "; ".join(
+            f"{node} lists {', '.join(map(format_etcd_id, ids))}" for node, ids in member_ids_by_node.items()
+        )
         return hint(
             f"the nodes have different member lists, so there may be two clusters ({details})",
             "Save a snapshot of each cluster:",
@@ -391,7 +395,7 @@ class Assessment:
         )
 
     @property
-    def identity_label(self) -> str:
+    def cluster_id_label(self) -> str:
         """The display label for `cluster_id`. Talos does not expose etcd's cluster ID, so a derived ID is used."""
         return "cluster ID (derived from the Talos CA, not reported by etcd)" if self.is_talos else "etcd cluster ID"
 
@@ -400,29 +404,31 @@ class Assessment:
         return tuple(member for member in self.members if member.is_voter)
 
     @property
-    def answering(self) -> tuple[MemberAssessment, ...]:
-        return tuple(member for member in self.members if member.verdict.answers)
+    def reachable_members(self) -> tuple[MemberAssessment, ...]:
+        return tuple(member for member in self.members if member.verdict.is_reachable)
 
     @property
     def live_database_bytes(self) -> int:
         """The size of the largest responding member's database, which estimates the transfer to a joining member."""
-        return max((member.database_bytes or 0 for member in self.answering), default=0)
+        return max((member.database_bytes or 0 for member in self.reachable_members), default=0)
 
     @property
-    def lowest_live_revision(self) -> int:
+    def min_expected_revision(self) -> int:
         """The minimum revision expected after a restart, which is the highest among the members that can vote."""
         return max((m.revision or 0 for m in self.members if m.verdict.may_vote_again), default=0)
 
     @property
-    def rivals(self) -> tuple[MemberAssessment, ...]:
+    def foreign_members(self) -> tuple[MemberAssessment, ...]:
         """The members that have another cluster's data, which may include writes that this cluster lacks.
 
         Members at revision 1 are excluded because they have no writes. Data from before a recovery of this cluster is
         also excluded, because the recovery superseded it and bumped the revision above it.
         """
-        return tuple(m for m in self.members if m.verdict is MemberVerdict.FOREIGN and not self._is_behind_us(m))
+        return tuple(
+            m for m in self.members if m.verdict is MemberVerdict.FOREIGN and not self._is_empty_or_superseded(m)
+        )
 
-    def _is_behind_us(self, member: MemberAssessment) -> bool:
+    def _is_empty_or_superseded(self, member: MemberAssessment) -> bool:
         return member.revision is not None and (member.revision <= 1 or member.predates_recovery)
 
     def absent_ids(self, serving: Iterable[MemberAssessment]) -> tuple[str, ...]:
@@ -445,7 +451,9 @@ class Assessment:
         for member in self.members:
             if member.data and member.data.peek:
                 listed_ids.extend(member.data.peek.peer_urls.keys())
-        return tuple(dict.fromkeys(id_text(member_id) for member_id in listed_ids if member_id not in serving_ids))
+        return tuple(
+            dict.fromkeys(format_etcd_id(member_id) for member_id in listed_ids if member_id not in serving_ids)
+        )
 
     def member(self, name: str) -> MemberAssessment:
         """Return the member with the given name. Raises KeyError if it does not exist."""
@@ -456,15 +464,15 @@ class Assessment:
 
 
 @dataclass(frozen=True, slots=True)
-class NodeLook:
+class NodeInspection:
     """The result of inspecting a configured node. `location` is for display, such as `ssh root@10.0.0.4`."""
 
     node: str
-    place: str
-    node_state: Answer[NodeReport] = NOT_ASKED
+    location: str
+    node_state: ProbeResult[NodeReport] = NOT_PROBED
 
     @property
-    def launch(self) -> Launch | None:
+    def launch(self) -> LaunchConfig | None:
         return self.node_state.value.etcd if self.node_state.value else None
 
     @property
@@ -481,7 +489,7 @@ class MemberHash:
 
 
 @dataclass(frozen=True, slots=True)
-class Gathered:
+class AssessmentInput:
     """The information collected from the members, the nodes and the store for an assessment.
 
     - `marker_cluster_ids` are the IDs in the store's cluster marker, oldest first. `marker_problem` is set if the
@@ -498,23 +506,23 @@ class Gathered:
     platform: str
     at: datetime
     observation: Observation
-    looks: tuple[NodeLook, ...] = ()
-    catalogue: Answer[Catalogue] = NOT_ASKED
+    inspections: tuple[NodeInspection, ...] = ()
+    catalog: ProbeResult[Catalog] = NOT_PROBED
     marker_cluster_ids: tuple[int, ...] = ()
     marker_problem: str = ""
     hashes: tuple[MemberHash, ...] = ()
-    statements: Mapping[str, Statement] = field(default_factory=dict)
+    declarations: Mapping[str, UserDeclaration] = field(default_factory=dict)
     in_progress: str = ""
-    log: Answer[ChangeLog] = NOT_ASKED
-    server: Server | None = None
+    log: ProbeResult[ChangeLog] = NOT_PROBED
+    server: DistributionServer | None = None
     is_observed_last: bool = False
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:
         """The committed snapshots, oldest first. Empty if the store could not be read."""
-        return self.catalogue.value.snapshots if self.catalogue.value else ()
+        return self.catalog.value.snapshots if self.catalog.value else ()
 
-    def misrecorded(
+    def find_misrecorded_members(
         self, cluster_id: int | None = None, *, settled: Collection[Member] = ()
     ) -> tuple[MisrecordedMember, ...]:
         """Return the incorrect member list entries, based on the nodes' databases and the newest snapshot.
@@ -527,44 +535,48 @@ class Gathered:
         """
         entries: list[MisrecordedMember] = []
         settled_ids = {member.id for member in settled}
-        for inspection in self.looks:
+        for inspection in self.inspections:
             state = inspection.node_state.value
             stored = state.stored_members if state is not None else None
             if state is not None and inspection.data is not None and stored is not None:
                 is_same_cluster = cluster_id is not None and inspection.data.cluster_id == cluster_id
-                entries += _of_cluster(stored.misrecorded(), is_same=is_same_cluster)
+                entries += _filter_foreign_removals(stored.misrecorded(), is_same_cluster=is_same_cluster)
                 if state.is_running is True:
                     compared = stored.misrecorded(settled)
-                    entries += (m for m in compared if m.id in settled_ids and m.is_really is Misrecorded.LEARNER)
+                    entries += (m for m in compared if m.id in settled_ids and m.actual_role is ActualRole.LEARNER)
         for snapshot in self.snapshots[-1:]:
-            is_same_cluster = cluster_id is not None and snapshot.summary.cluster_id == id_text(cluster_id)
-            entries += _of_cluster(snapshot.manifest.database.misrecorded_members, is_same=is_same_cluster)
+            is_same_cluster = cluster_id is not None and snapshot.summary.cluster_id == format_etcd_id(cluster_id)
+            entries += _filter_foreign_removals(
+                snapshot.manifest.database.misrecorded_members, is_same_cluster=is_same_cluster
+            )
         return tuple(dict.fromkeys(entries))
 
 
-def _of_cluster(entries: Iterable[MisrecordedMember], *, is_same: bool) -> Iterator[MisrecordedMember]:
-    return (entry for entry in entries if is_same or entry.is_really is not Misrecorded.REMOVED)
+def _filter_foreign_removals(
+    entries: Iterable[MisrecordedMember], *, is_same_cluster: bool
+) -> Iterator[MisrecordedMember]:
+    return (entry for entry in entries if is_same_cluster or entry.actual_role is not ActualRole.REMOVED)
 
 
 @dataclass(frozen=True, slots=True)
-class QuorumFinding:
+class QuorumAssessment:
     quorum: QuorumStatus
     reason: str
-    would_tell: tuple[str, ...] = ()
+    diagnostic_steps: tuple[str, ...] = ()
 
 
-def judge_voters(
-    members: Sequence[MemberAssessment], *, is_held: bool, held_because: str, blinded: str = ""
-) -> QuorumFinding:
+def assess_quorum(
+    members: Sequence[MemberAssessment], *, has_quorum: bool, quorum_reason: str, access_problem: str = ""
+) -> QuorumAssessment:
     """Derive the quorum status from the verdicts of the voting members.
 
     `access_problem` is set if this machine cannot query the members, in which case they may still be running.
     """
     voters = [member for member in members if member.is_voter]
-    if is_held:
-        return QuorumFinding(QuorumStatus.HELD, held_because)
+    if has_quorum:
+        return QuorumAssessment(QuorumStatus.HELD, quorum_reason)
     if not voters:
-        return QuorumFinding(
+        return QuorumAssessment(
             QuorumStatus.CANNOT_TELL,
             "the voting members are unknown",
             (
@@ -577,30 +589,30 @@ def judge_voters(
         )
     needed = quorum_size(len(voters))
     intact = [m for m in voters if m.verdict.may_vote_again]
-    lost = [m for m in voters if m.verdict.is_lost_for_good]
+    lost = [m for m in voters if m.verdict.is_permanently_lost]
     unknown = [m for m in voters if m not in intact and m not in lost]
     sentences = (
-        f"quorum requires {needed} of {count(len(voters), 'voting member')}",
-        _about(intact, "still has its data", "still have their data"),
-        _about(lost, "is lost", "are lost"),
-        _about(unknown, "is in an unknown state", "are in an unknown state"),
+        f"quorum requires {needed} of {format_count(len(voters), 'voting member')}",
+        _describe_members(intact, "still has its data", "still have their data"),
+        _describe_members(lost, "is lost", "are lost"),
+        _describe_members(unknown, "is in an unknown state", "are in an unknown state"),
     )
     summary = ". ".join(filter(None, sentences))
     if len(intact) >= needed and len(voters) > 1 and all(m.cause is Cause.ADDRESS_CHANGED for m in intact):
-        return QuorumFinding(
+        return QuorumAssessment(
             QuorumStatus.LOST_FOR_GOOD,
             f"{summary}. The members cannot reach each other because all of their addresses have changed. If you "
             "restore the old addresses, the cluster regains quorum without data loss",
         )
     if len(intact) >= needed:
-        return _not_seen(blinded) if blinded else QuorumFinding(QuorumStatus.MAY_RETURN, summary)
+        return _unknown_quorum(access_problem) if access_problem else QuorumAssessment(QuorumStatus.MAY_RETURN, summary)
     if len(voters) - len(lost) < needed:
-        return QuorumFinding(QuorumStatus.LOST_FOR_GOOD, summary)
-    return QuorumFinding(QuorumStatus.CANNOT_TELL, summary, tuple(_would_tell(m) for m in unknown))
+        return QuorumAssessment(QuorumStatus.LOST_FOR_GOOD, summary)
+    return QuorumAssessment(QuorumStatus.CANNOT_TELL, summary, tuple(_diagnostic_hint(m) for m in unknown))
 
 
-def _not_seen(access_problem: str) -> QuorumFinding:
-    return QuorumFinding(
+def _unknown_quorum(access_problem: str) -> QuorumAssessment:
+    return QuorumAssessment(
         QuorumStatus.CANNOT_TELL,
         f"cannot check from this machine whether the cluster has quorum: {problem_summary(access_problem)}",
         (
@@ -613,7 +625,7 @@ def _not_seen(access_problem: str) -> QuorumFinding:
     )
 
 
-def _about(members: Sequence[MemberAssessment], singular: str, plural: str) -> str:
+def _describe_members(members: Sequence[MemberAssessment], singular: str, plural: str) -> str:
     """Return a sentence about these members without a final period, or an empty string if there are none."""
     if not members:
         return ""
@@ -621,7 +633,7 @@ def _about(members: Sequence[MemberAssessment], singular: str, plural: str) -> s
     return f"Member {names} {singular}" if len(members) == 1 else f"Members {names} {plural}"
 
 
-def _would_tell(member: MemberAssessment) -> str:
+def _diagnostic_hint(member: MemberAssessment) -> str:
     name = member.name
     state = member.node_state.value
     lost = f"If the member is permanently lost, specify --lost {name}."
@@ -645,35 +657,35 @@ def _would_tell(member: MemberAssessment) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Present:
+class CurrentClusterState:
     """The current state of a cluster, which is displayed next to the result of a past recovery.
 
     `next_step` is the command to run next, or empty if no action is needed. A cluster that has quorum but is missing
     data is not healthy, because it may have been bootstrapped again on empty disks.
     """
 
-    seen_at: datetime
+    observed_at: datetime
     quorum: QuorumStatus
     reason: str
     next_step: str = ""
     data_warning: str = ""
 
     @property
-    def is_well(self) -> bool:
+    def is_healthy(self) -> bool:
         """Whether the cluster has quorum and no known data loss or conflict."""
         return not self.next_step
 
     @property
     def is_down(self) -> bool:
         """Whether the cluster is known to have lost quorum, or to have missing or conflicting data."""
-        return not self.is_well and self.quorum is not QuorumStatus.CANNOT_TELL
+        return not self.is_healthy and self.quorum is not QuorumStatus.CANNOT_TELL
 
     @classmethod
-    def of(cls, assessment: Assessment) -> Present:
+    def of(cls, assessment: Assessment) -> CurrentClusterState:
         observed_at = assessment.assessed_at
         quorum = assessment.quorum
         reason = assessment.reason
-        problem = assessment.setback.finding if assessment.setback else problem_summary(assessment.dispute)
+        problem = assessment.regression.finding if assessment.regression else problem_summary(assessment.data_conflict)
         if quorum is QuorumStatus.HELD and not problem:
             return cls(observed_at, quorum, reason, data_warning=assessment.data_warning)
         if quorum is QuorumStatus.CANNOT_TELL:

@@ -15,13 +15,13 @@ from typing import TypedDict
 from pydantic import AwareDatetime, BaseModel, ConfigDict, Field
 
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.recovery.discarded_writes import GivenUp
-from etcd_dr.domain.recovery.losses import KeptRecord, Loss
+from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
+from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord
 from etcd_dr.domain.snapshots.selection import Selector
 from etcd_dr.hints import ShellCommand, hint
 
 
-class LogMoment(BaseModel):
+class LogRestorePoint(BaseModel):
     """A restore point that is reached by replaying the change log on top of a snapshot.
 
     The digest covers the changes themselves, because log segments may be merged later. A machine that resumes the
@@ -39,7 +39,7 @@ class LogMoment(BaseModel):
     digest: Digest = Field(description="the SHA-256 digest of the changes that are replayed on top of the snapshot")
 
 
-class Way(StrEnum):
+class RecoveryMethod(StrEnum):
     """The recovery methods, ordered from least to most destructive."""
 
     NOTHING = "nothing"
@@ -58,7 +58,7 @@ class Way(StrEnum):
     """Build a new cluster from the newest verified snapshot."""
 
 
-class NodeEffect(KeptRecord):
+class NodeEffect(RecoveryRecord):
     """A one-sentence description of how a recovery changes a node."""
 
     node: str
@@ -74,7 +74,7 @@ class PreconditionFields(TypedDict, total=False):
 
 
 @dataclass(frozen=True, slots=True)
-class Terms:
+class Preconditions:
     """The unmet preconditions of a recovery candidate.
 
     - `obstacle` explains why the candidate is not possible. It is empty if the candidate is possible.
@@ -83,34 +83,34 @@ class Terms:
     """
 
     obstacle: str = ""
-    needs: tuple[str, ...] = ()
-    because: tuple[str, ...] = ()
-    hands: tuple[str, ...] = ()
+    required_flags: tuple[str, ...] = ()
+    flag_reasons: tuple[str, ...] = ()
+    manual_steps: tuple[str, ...] = ()
 
     @classmethod
-    def flag(cls, flags: str, because: str) -> Terms:
-        return cls(needs=(flags,), because=(because,))
+    def require_flags(cls, flags: str, because: str) -> Preconditions:
+        return cls(required_flags=(flags,), flag_reasons=(because,))
 
-    def __add__(self, other: Terms) -> Terms:
+    def __add__(self, other: Preconditions) -> Preconditions:
         """Combine two sets of preconditions, keeping only the first obstacle and its manual steps."""
-        return Terms(
+        return Preconditions(
             self.obstacle or other.obstacle,
-            tuple(dict.fromkeys((*self.needs, *other.needs))),
-            tuple(dict.fromkeys((*self.because, *other.because))),
-            self.hands if self.obstacle else other.hands,
+            tuple(dict.fromkeys((*self.required_flags, *other.required_flags))),
+            tuple(dict.fromkeys((*self.flag_reasons, *other.flag_reasons))),
+            self.manual_steps if self.obstacle else other.manual_steps,
         )
 
-    def fields(self) -> PreconditionFields:
+    def candidate_fields(self) -> PreconditionFields:
         """Return the preconditions as keyword arguments for `Candidate`.
 
         If there is an obstacle, the flags are omitted because they cannot override it.
         """
         if self.obstacle:
             return {"obstacle": self.obstacle}
-        return {"needs": self.needs, "because": self.because}
+        return {"needs": self.required_flags, "because": self.flag_reasons}
 
 
-NO_TERMS = Terms()
+NO_PRECONDITIONS = Preconditions()
 
 
 class Candidate(BaseModel):
@@ -130,7 +130,7 @@ class Candidate(BaseModel):
     # Serialize by alias, because stored plans and JSON output use the key `needs_hands` for `manual_steps`.
     model_config = ConfigDict(frozen=True, extra="ignore", validate_by_name=True, serialize_by_alias=True)
 
-    way: Way
+    way: RecoveryMethod
     target: str = ""
     summary: str
     reasons: tuple[str, ...] = ()
@@ -141,8 +141,8 @@ class Candidate(BaseModel):
     loss: Loss
     expected_seconds: float | None = None
     effects: tuple[NodeEffect, ...] = ()
-    moment: LogMoment | None = Field(default=None, exclude_if=lambda value: value is None)
-    given_up: GivenUp | None = Field(default=None, exclude_if=lambda value: value is None)
+    moment: LogRestorePoint | None = Field(default=None, exclude_if=lambda value: value is None)
+    given_up: DiscardedWrites | None = Field(default=None, exclude_if=lambda value: value is None)
     manual_steps: tuple[str, ...] = Field(default=(), alias="needs_hands")
     needs: tuple[str, ...] = Field(default=(), exclude=True)
     because: tuple[str, ...] = Field(default=(), exclude=True)
@@ -162,12 +162,12 @@ class Candidate(BaseModel):
     @property
     def keeps_data(self) -> bool:
         """Whether the method keeps the existing cluster and loses no revisions."""
-        return self.way not in (Way.REBUILD, Way.RESTORE) and self.loss.revisions == 0
+        return self.way not in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE) and self.loss.revisions == 0
 
     @property
     def command(self) -> str:
         """The `recover plan` command for this candidate, or an empty string if it cannot be planned."""
-        if not self.is_possible or self.way is Way.NOTHING:
+        if not self.is_possible or self.way is RecoveryMethod.NOTHING:
             return ""
         flags = " ".join(filter(None, dict.fromkeys((self.named, *self.switches, *self.needs))))
         parts = ["etcd-dr recover plan"]
@@ -176,7 +176,9 @@ class Candidate(BaseModel):
         if not is_method_implied:
             parts.append(f"--method {self.way.value}")
 
-        needs_member = self.way in (Way.REPLACE, Way.REBUILD) and self.target and not self.is_recommended
+        needs_member = (
+            self.way in (RecoveryMethod.REPLACE, RecoveryMethod.REBUILD) and self.target and not self.is_recommended
+        )
         if needs_member and "--member" not in flags:
             parts.append(f"--member {self.target}")
 
@@ -202,7 +204,7 @@ class PlanOptions:
     - `volumes` limits which PersistentVolumes are reattached.
     """
 
-    way: Way | None = None
+    method: RecoveryMethod | None = None
     member: str = ""
     selector: Selector | None = None
     foreign_snapshot: bool = False
@@ -214,7 +216,7 @@ class PlanOptions:
     volumes: tuple[str, ...] = ()
 
     @property
-    def switches(self) -> tuple[str, ...]:
+    def enabled_flags(self) -> tuple[str, ...]:
         """The command-line flags of the boolean options that are enabled."""
         flags = {
             "--foreign-snapshot": self.foreign_snapshot,
@@ -229,7 +231,7 @@ DEFAULT_OPTIONS = PlanOptions()
 
 
 @dataclass(frozen=True, slots=True)
-class LostFiles:
+class MissingCompanions:
     """The companion files, such as certificates and keys, that are missing from the nodes.
 
     `by_node` maps each node to the absolute paths of its missing files. A plan restores them before it starts etcd,
@@ -247,17 +249,17 @@ class LostFiles:
     replaced: Mapping[str, Mapping[str, str]] = field(default_factory=dict)
     snapshot_id: str = ""
 
-    def put_back_on(self, node: str) -> tuple[str, ...]:
+    def restorable_paths(self, node: str) -> tuple[str, ...]:
         """Return the paths of the missing files that a plan can restore on `node`."""
         if not self.can_be_opened:
             return ()
         return tuple(path for path in self.by_node.get(node, ()) if "/manifests/" not in path)
 
-    def left_to_people(self, planned_nodes: frozenset[str]) -> tuple[str, ...]:
+    def manual_steps(self, planned_nodes: frozenset[str]) -> tuple[str, ...]:
         """Return instructions for each node that has missing files that the plan does not restore."""
         instructions = []
         for node, paths in sorted(self.by_node.items()):
-            planned = self.put_back_on(node) if node in planned_nodes else ()
+            planned = self.restorable_paths(node) if node in planned_nodes else ()
             remaining = [path for path in paths if path not in planned]
             if remaining:
                 instructions.append(
@@ -272,4 +274,4 @@ class LostFiles:
         return tuple(instructions)
 
 
-NOTHING_LOST = LostFiles()
+NO_MISSING_COMPANIONS = MissingCompanions()

@@ -11,21 +11,21 @@ from typing import TYPE_CHECKING
 from pydantic import AwareDatetime, Field
 
 from etcd_dr.domain.object_keys import ANY_PREFIX
-from etcd_dr.domain.protobuf import varint
-from etcd_dr.domain.recovery.losses import KeptRecord
-from etcd_dr.domain.text import count
+from etcd_dr.domain.protobuf import decode_varint
+from etcd_dr.domain.recovery.losses import RecoveryRecord
+from etcd_dr.domain.text import format_count
 
 if TYPE_CHECKING:
-    from etcd_dr.domain.changes.payload import Change
+    from etcd_dr.domain.changes.payload import ChangeEvent
 
 
-_SUMMED_UP = ("events", "leases")
-_MOST_NAMES = 3
-_MOST_ROWS = 50
+_EPHEMERAL_RESOURCES = ("events", "leases")
+_MAX_NAMES = 3
+_MAX_ROWS = 50
 _OTHER_KEYS = "other keys"
 
 
-class GivenUpKind(KeptRecord):
+class DiscardedResourceWrites(RecoveryRecord):
     """The discarded changes for one resource type in one namespace.
 
     Each `*_names` field lists only the most recently changed objects.
@@ -45,7 +45,7 @@ class GivenUpKind(KeptRecord):
         return self.gone_again + self.as_before + self.comes_back
 
 
-class GivenUp(KeptRecord):
+class DiscardedWrites(RecoveryRecord):
     """A summary of the known writes that a point-in-time restore discards.
 
     `kinds` is sorted by the number of affected objects, in descending order.
@@ -54,7 +54,7 @@ class GivenUp(KeptRecord):
     since: AwareDatetime
     until: AwareDatetime = Field(description="writes after this time are not listed")
     revisions: int
-    kinds: tuple[GivenUpKind, ...] = ()
+    kinds: tuple[DiscardedResourceWrites, ...] = ()
     more_kinds: int = Field(default=0, description="the number of omitted rows")
     summed_up: int = Field(default=0, description="the number of changes to Events and Leases")
     notes: tuple[str, ...] = Field(default=(), description="notes on changes that could not be listed")
@@ -64,17 +64,17 @@ class GivenUp(KeptRecord):
         """The summary as lines of text, with one line per resource type and namespace."""
         for row in self.kinds:
             scope = f" in {row.namespace}" if row.namespace else ""
-            yield f"{row.kind}{scope}: {', '.join(_effects(row))}"
+            yield f"{row.kind}{scope}: {', '.join(_describe_effects(row))}"
         if self.more_kinds:
-            yield f"and {count(self.more_kinds, 'more resource type')} (-o json lists up to {_MOST_ROWS})"
+            yield f"and {format_count(self.more_kinds, 'more resource type')} (-o json lists up to {_MAX_ROWS})"
         if self.summed_up:
-            yield f"{count(self.summed_up, 'change')} to Events and Leases"
+            yield f"{format_count(self.summed_up, 'change')} to Events and Leases"
         if not (self.kinds or self.summed_up or self.notes):
             yield "no known changes"
         yield from self.notes
 
 
-def _effects(row: GivenUpKind) -> Iterator[str]:
+def _describe_effects(row: DiscardedResourceWrites) -> Iterator[str]:
     for object_count, outcome, names in (
         (row.comes_back, "will be recreated", row.comes_back_names),
         (row.gone_again, "will be deleted", row.gone_again_names),
@@ -85,28 +85,28 @@ def _effects(row: GivenUpKind) -> Iterator[str]:
             yield f"{object_count} {outcome} ({', '.join(names)}{more})"
 
 
-class _Fate(Enum):
-    GONE_AGAIN = "gone_again"
-    AS_BEFORE = "as_before"
-    COMES_BACK = "comes_back"
+class _RestoreEffect(Enum):
+    DELETED = "gone_again"
+    REVERTED = "as_before"
+    RECREATED = "comes_back"
 
 
 @dataclass(slots=True)
-class _Key:
+class _ChangedKey:
     """Whether a key existed at the restore point and whether it exists after its last change, at `revision`."""
 
-    was_there: bool
-    is_there: bool = False
+    existed: bool
+    exists: bool = False
     revision: int = 0
 
     @property
-    def fate(self) -> _Fate | None:
-        if not self.was_there:
-            return _Fate.GONE_AGAIN if self.is_there else None
-        return _Fate.AS_BEFORE if self.is_there else _Fate.COMES_BACK
+    def restore_effect(self) -> _RestoreEffect | None:
+        if not self.existed:
+            return _RestoreEffect.DELETED if self.exists else None
+        return _RestoreEffect.REVERTED if self.exists else _RestoreEffect.RECREATED
 
 
-class LaterChanges:
+class DiscardedWritesCollector:
     """Collects the changes after a restore point to summarize what a restore would discard.
 
     Changes must be added in revision order. Duplicates and changes up to the restore point are ignored.
@@ -118,67 +118,69 @@ class LaterChanges:
 
     def __init__(self, revision: int) -> None:
         self.revision = revision
-        self._first = revision
-        self._keys: dict[bytes, _Key] = {}
-        self._summed_up = 0
+        self._restore_revision = revision
+        self._keys: dict[bytes, _ChangedKey] = {}
+        self._ephemeral_change_count = 0
 
-    def take(self, changes: Iterable[Change]) -> None:
+    def add(self, changes: Iterable[ChangeEvent]) -> None:
         """Add the changes of one log segment. A revision must not be split across calls."""
         previous_revision = self.revision
         for change in changes:
             if change.revision > previous_revision:
-                self._take(change)
+                self._add_change(change)
                 self.revision = change.revision
 
-    def _take(self, change: Change) -> None:
-        key, create_revision = _key_of(change)
+    def _add_change(self, change: ChangeEvent) -> None:
+        key, create_revision = _decode_key(change)
         if b"/events/" in key or b"/leases/" in key or b"/masterleases/" in key:
-            location = ANY_PREFIX.place_of(key)
-            if location is None or location.own_resource in _SUMMED_UP:
-                self._summed_up += 1
+            location = ANY_PREFIX.parse_key(key)
+            if location is None or location.built_in_resource in _EPHEMERAL_RESOURCES:
+                self._ephemeral_change_count += 1
                 return
         state = self._keys.get(key)
         if state is None:
-            state = self._keys[key] = _Key(was_there=change.is_deletion or create_revision <= self._first)
-        state.is_there = not change.is_deletion
+            state = self._keys[key] = _ChangedKey(
+                existed=change.is_deletion or create_revision <= self._restore_revision
+            )
+        state.exists = not change.is_deletion
         state.revision = change.revision
 
-    def given_up(self, *, since: datetime, until: datetime, notes: Iterable[str] = ()) -> GivenUp:
-        rows: dict[tuple[str, str], dict[_Fate, list[str]]] = {}
+    def summarize(self, *, since: datetime, until: datetime, notes: Iterable[str] = ()) -> DiscardedWrites:
+        rows: dict[tuple[str, str], dict[_RestoreEffect, list[str]]] = {}
         for key, state in sorted(self._keys.items(), key=lambda row: -row[1].revision):
-            if (effect := state.fate) is not None:
-                kind, namespace, name = _named(key)
+            if (effect := state.restore_effect) is not None:
+                kind, namespace, name = _split_key(key)
                 rows.setdefault((kind, namespace), {}).setdefault(effect, []).append(name)
         kinds = sorted(
-            (_row(*group, names_by_effect) for group, names_by_effect in rows.items()),
+            (_build_row(*group, names_by_effect) for group, names_by_effect in rows.items()),
             key=lambda row: (-row.total, row.kind),
         )
-        return GivenUp(
+        return DiscardedWrites(
             since=since,
             until=max(since, until),
-            revisions=self.revision - self._first,
-            kinds=tuple(kinds[:_MOST_ROWS]),
-            more_kinds=max(0, len(kinds) - _MOST_ROWS),
-            summed_up=self._summed_up,
+            revisions=self.revision - self._restore_revision,
+            kinds=tuple(kinds[:_MAX_ROWS]),
+            more_kinds=max(0, len(kinds) - _MAX_ROWS),
+            summed_up=self._ephemeral_change_count,
             notes=tuple(notes),
         )
 
 
-def _key_of(change: Change) -> tuple[bytes, int]:
+def _decode_key(change: ChangeEvent) -> tuple[bytes, int]:
     """Return a change's key and create revision (fields 1 and 2 of mvccpb.KeyValue).
 
     The revision is 0 for a deletion.
     """
-    size, start = varint(change.record, 1)
+    size, start = decode_varint(change.record, 1)
     end = start + size
     has_create_revision = not change.is_deletion and change.record[end : end + 1] == b"\x10"
-    create_revision = varint(change.record, end + 1)[0] if has_create_revision else 0
+    create_revision = decode_varint(change.record, end + 1)[0] if has_create_revision else 0
     return change.record[start:end], create_revision
 
 
-def _named(key: bytes) -> tuple[str, str, str]:
+def _split_key(key: bytes) -> tuple[str, str, str]:
     """Split an etcd key into its resource type, namespace and name."""
-    location = ANY_PREFIX.place_of(key)
+    location = ANY_PREFIX.parse_key(key)
     if location is None:
         return _OTHER_KEYS, "", key.decode(errors="replace")
     kind = f"{location.resource}.{location.group}" if location.group else location.resource
@@ -186,17 +188,17 @@ def _named(key: bytes) -> tuple[str, str, str]:
     return kind, namespace, name
 
 
-def _row(kind: str, namespace: str, names_by_effect: dict[_Fate, list[str]]) -> GivenUpKind:
-    deleted = names_by_effect.get(_Fate.GONE_AGAIN, [])
-    reverted = names_by_effect.get(_Fate.AS_BEFORE, [])
-    recreated = names_by_effect.get(_Fate.COMES_BACK, [])
-    return GivenUpKind(
+def _build_row(kind: str, namespace: str, names_by_effect: dict[_RestoreEffect, list[str]]) -> DiscardedResourceWrites:
+    deleted = names_by_effect.get(_RestoreEffect.DELETED, [])
+    reverted = names_by_effect.get(_RestoreEffect.REVERTED, [])
+    recreated = names_by_effect.get(_RestoreEffect.RECREATED, [])
+    return DiscardedResourceWrites(
         kind=kind,
         namespace=namespace,
         gone_again=len(deleted),
-        gone_again_names=tuple(deleted[:_MOST_NAMES]),
+        gone_again_names=tuple(deleted[:_MAX_NAMES]),
         as_before=len(reverted),
-        as_before_names=tuple(reverted[:_MOST_NAMES]),
+        as_before_names=tuple(reverted[:_MAX_NAMES]),
         comes_back=len(recreated),
-        comes_back_names=tuple(recreated[:_MOST_NAMES]),
+        comes_back_names=tuple(recreated[:_MAX_NAMES]),
     )

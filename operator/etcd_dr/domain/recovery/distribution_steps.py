@@ -8,23 +8,23 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.distributions import FETCH_RAISED, K0S, Server
+from etcd_dr.domain.nodes.distributions import FETCH_WITH_REVISION_BUMP, K0S, DistributionServer
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.recovery.candidate import Candidate, Way
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.replacement import replaced_members
 from etcd_dr.hints import ShellCommand, hint
 
 ALARM_CAUSES = (Cause.NO_SPACE.value, Cause.FALSE_CORRUPT.value)
-_DOWN = (MemberVerdict.DOWN, MemberVerdict.SAID_INTACT)
+_DOWN_VERDICTS = (MemberVerdict.DOWN, MemberVerdict.SAID_INTACT)
 
 
-def by_own_commands(candidate: Candidate, assessment: Assessment) -> Candidate:
+def with_distribution_steps(candidate: Candidate, assessment: Assessment) -> Candidate:
     """Return the candidate with the distribution's commands as manual steps, if a distribution manages etcd."""
-    if assessment.server is None or not candidate.is_possible or not is_done_by_hand(candidate):
+    if assessment.server is None or not candidate.is_possible or not requires_node_changes(candidate):
         return candidate
-    steps = tuple(_own_commands(candidate, assessment, assessment.server))
+    steps = tuple(_manual_steps(candidate, assessment, assessment.server))
     if not steps:
         obstacle = hint(
             f"{assessment.server.distribution.name} manages etcd itself, so you must use its own restore procedure",
@@ -34,37 +34,37 @@ def by_own_commands(candidate: Candidate, assessment: Assessment) -> Candidate:
     return candidate.model_copy(update={"manual_steps": steps, "effects": (), "expected_seconds": None})
 
 
-def is_done_by_hand(candidate: Candidate) -> bool:
+def requires_node_changes(candidate: Candidate) -> bool:
     """Return whether the candidate requires changes on the nodes. Alarm repairs need only the etcd API."""
-    return candidate.way is not Way.NOTHING and candidate.target not in ALARM_CAUSES
+    return candidate.way is not RecoveryMethod.NOTHING and candidate.target not in ALARM_CAUSES
 
 
-def _own_commands(candidate: Candidate, assessment: Assessment, server: Server) -> Iterator[str]:
+def _manual_steps(candidate: Candidate, assessment: Assessment, server: DistributionServer) -> Iterator[str]:
     match candidate.way:
-        case Way.START:
-            yield from _start(candidate, assessment, server)
-        case Way.REPAIR:
+        case RecoveryMethod.START:
+            yield from _start_steps(candidate, assessment, server)
+        case RecoveryMethod.REPAIR:
             yield from candidate.manual_steps
-        case Way.REPLACE:
+        case RecoveryMethod.REPLACE:
             for member in replaced_members(assessment, candidate.target):
                 if member.id is not None:
-                    command = f"etcdctl {server.connection_flags()} member remove {id_text(member.id)}"
+                    command = f"etcdctl {server.connection_flags()} member remove {format_etcd_id(member.id)}"
                     yield hint(
                         f"Remove the old member {member.name} from the cluster.",
                         "Its node cannot rejoin until the member is removed. Run this command on a healthy server:",
                         ShellCommand(command),
                     )
-                yield f"{member.node}: {(_server_of(member) or server).join_anew(has_data=_has_data(member))}"
-        case Way.RESTORE if server.distribution is not K0S:
-            first = next((member for member in assessment.members if _server_of(member)), None)
+                yield f"{member.node}: {(_member_server(member) or server).rejoin_hint(has_data=_may_have_data(member))}"
+        case RecoveryMethod.RESTORE if server.distribution is not K0S:
+            first = next((member for member in assessment.members if _member_server(member)), None)
             restore_point_argument = (
                 f"--at-revision {candidate.moment.revision}" if candidate.moment else candidate.target
             )
-            yield from _restore(f"{FETCH_RAISED} {restore_point_argument}", first, assessment)
-        case Way.REBUILD if server.distribution is not K0S:
+            yield from _restore_steps(f"{FETCH_WITH_REVISION_BUMP} {restore_point_argument}", first, assessment)
+        case RecoveryMethod.REBUILD if server.distribution is not K0S:
             survivor = assessment.member(candidate.target)
             directory = survivor.data.directory if survivor.data else server.data_dir
-            if survivor.verdict.answers and survivor.endpoint:
+            if survivor.verdict.is_reachable and survivor.endpoint:
                 yield hint(
                     f"Save a snapshot of {survivor.name}:",
                     ShellCommand(f"etcd-dr snapshot save --endpoint {survivor.endpoint}"),
@@ -72,30 +72,32 @@ def _own_commands(candidate: Candidate, assessment: Assessment, server: Server) 
             else:
                 yield hint(
                     f"{survivor.node}: Stop {server.distribution.name} and import its etcd database:",
-                    ShellCommand(server.distribution.stop),
+                    ShellCommand(server.distribution.stop_command),
                     ShellCommand(f"etcd-dr snapshot import {directory}/member/snap/db"),
                 )
-            yield from _restore(FETCH_RAISED, survivor, assessment)
+            yield from _restore_steps(FETCH_WITH_REVISION_BUMP, survivor, assessment)
 
 
-def _start(candidate: Candidate, assessment: Assessment, server: Server) -> Iterator[str]:
+def _start_steps(candidate: Candidate, assessment: Assessment, server: DistributionServer) -> Iterator[str]:
     name = server.distribution.name
     target_names = candidate.target.split(",")
-    down = [m for m in assessment.members if m.verdict in _DOWN or m.name in target_names]
+    down = [m for m in assessment.members if m.verdict in _DOWN_VERDICTS or m.name in target_names]
     for member in down:
-        yield hint(f"{member.node or member.name}: Start {name}, which also starts etcd:", ShellCommand(server.start))
+        yield hint(
+            f"{member.node or member.name}: Start {name}, which also starts etcd:", ShellCommand(server.start_command)
+        )
     if not down:
         yield hint(
             f"If a server does not reconnect to the etcd cluster, restart {name} on that server:",
-            ShellCommand(server.start.replace("start", "restart")),
+            ShellCommand(server.start_command.replace("start", "restart")),
         )
 
 
-def _restore(fetch_command: str, member: MemberAssessment | None, assessment: Assessment) -> Iterator[str]:
-    server = (_server_of(member) if member else None) or assessment.server
+def _restore_steps(fetch_command: str, member: MemberAssessment | None, assessment: Assessment) -> Iterator[str]:
+    server = (_member_server(member) if member else None) or assessment.server
     node = member.node if member else ""
     has_data_by_node = {
-        other.node or other.name: _has_data(other) for other in assessment.members if other is not member
+        other.node or other.name: _may_have_data(other) for other in assessment.members if other is not member
     }
     others: dict[str, bool] | None
     if member is not None:
@@ -108,9 +110,9 @@ def _restore(fetch_command: str, member: MemberAssessment | None, assessment: As
         yield from server.restore_steps(fetch_command, node=node, others=others)
 
 
-def _server_of(member: MemberAssessment) -> Server | None:
+def _member_server(member: MemberAssessment) -> DistributionServer | None:
     return member.launch.server if member.launch is not None else None
 
 
-def _has_data(member: MemberAssessment) -> bool:
+def _may_have_data(member: MemberAssessment) -> bool:
     return member.data is None or member.data.exists

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 from itertools import combinations
 
 from etcd_dr.domain.members.cluster_view import ClusterView, alarm_kinds
-from etcd_dr.domain.members.quorum import judge_quorum
+from etcd_dr.domain.members.quorum import evaluate_quorum
 from etcd_dr.domain.recovery.assessment import MemberHash
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 
-SMALL_BYTES = 256 << 20
+SMALL_DATABASE_BYTES = 256 << 20
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,12 +25,12 @@ class Divergence:
     determined.
     """
 
-    odd: Mapping[int, str] = field(default_factory=dict)
-    alike: frozenset[int] = frozenset()
-    dispute: str = ""
+    outliers: Mapping[int, str] = field(default_factory=dict)
+    matching: frozenset[int] = frozenset()
+    conflict: str = ""
 
 
-def judge_divergence(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
+def detect_divergence(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
     """Compare the live members by hash and by revision to find those whose data differs.
 
     Hashes are comparable only at the same revision and compact revision. They cover only the revisions that all members
@@ -39,16 +39,16 @@ def judge_divergence(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Diver
     The majority is assumed to be correct. If there is no majority or the leader differs from it, the result is a
     conflict that the user must resolve.
     """
-    by_hash = _by_hash(view, hashes)
-    if by_hash.odd or by_hash.dispute:
+    by_hash = _compare_hashes(view, hashes)
+    if by_hash.outliers or by_hash.conflict:
         return by_hash
-    by_revision = _by_revision(view)
-    if by_revision.dispute:
+    by_revision = _compare_revisions(view)
+    if by_revision.conflict:
         return by_revision
-    return Divergence(by_revision.odd, by_hash.alike - by_revision.odd.keys())
+    return Divergence(by_revision.outliers, by_hash.matching - by_revision.outliers.keys())
 
 
-def _by_hash(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
+def _compare_hashes(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
     groups: dict[tuple[int, int], dict[int, Hashable]] = defaultdict(dict)
     for response in hashes:
         groups[response.hash_kv.revision, response.hash_kv.compact_revision][response.member_id] = response.hash_kv.hash
@@ -57,7 +57,7 @@ def _by_hash(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
         return Divergence()
     [(majority_hash, votes), *others] = Counter(member_hashes.values()).most_common()
     if not others:
-        return Divergence(alike=frozenset(member_hashes))
+        return Divergence(matching=frozenset(member_hashes))
     label = f"hash at revision {revisions[0]}"
     details = (
         f"{label}: {', '.join(f'{view.label(member)}: {value}' for member, value in sorted(member_hashes.items()))}"
@@ -67,16 +67,16 @@ def _by_hash(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Divergence:
         for member_id, value in member_hashes.items()
         if value != majority_hash
     }
-    return _differing(
+    return _classify_difference(
         view,
         outliers,
         details,
-        alike=member_hashes.keys() - outliers.keys(),
+        matching=member_hashes.keys() - outliers.keys(),
         has_majority=votes * 2 > len(member_hashes),
     )
 
 
-def _by_revision(view: ClusterView) -> Divergence:
+def _compare_revisions(view: ClusterView) -> Divergence:
     """Compare the revisions of each pair of members.
 
     A member that differs from a majority is an outlier. Any other difference is a conflict.
@@ -86,7 +86,7 @@ def _by_revision(view: ClusterView) -> Divergence:
     """
     mismatches: dict[int, set[int]] = defaultdict(set)
     for (left, left_status), (right, right_status) in combinations(view.statuses, 2):
-        if left.revisions_of_its_own(right) or right.revisions_of_its_own(left):
+        if left.unexplained_revisions(right) or right.unexplained_revisions(left):
             mismatches[left_status.member_id].add(right_status.member_id)
             mismatches[right_status.member_id].add(left_status.member_id)
     if not mismatches:
@@ -101,21 +101,23 @@ def _by_revision(view: ClusterView) -> Divergence:
     matching = member_ids - outliers
     has_majority = len(matching) * 2 > len(member_ids) and not any(mismatches[member] & matching for member in matching)
     text = f"the member's data differs from the data on most other members ({details})"
-    return _differing(view, dict.fromkeys(outliers, text), details, alike=(), has_majority=has_majority)
+    return _classify_difference(view, dict.fromkeys(outliers, text), details, matching=(), has_majority=has_majority)
 
 
-def _differing(
-    view: ClusterView, outliers: Mapping[int, str], details: str, *, alike: Collection[int], has_majority: bool
+def _classify_difference(
+    view: ClusterView, outliers: Mapping[int, str], details: str, *, matching: Collection[int], has_majority: bool
 ) -> Divergence:
     if not has_majority:
-        return Divergence(dispute=f"the members have different data, and no majority agrees on one version ({details})")
+        return Divergence(
+            conflict=f"the members have different data, and no majority agrees on one version ({details})"
+        )
     if any(status.is_leader and status.member_id in outliers for _, status in view.statuses):
-        return Divergence(dispute=f"the leader's data differs from the data on most other members ({details})")
-    return Divergence(outliers, frozenset(alike))
+        return Divergence(conflict=f"the leader's data differs from the data on most other members ({details})")
+    return Divergence(outliers, frozenset(matching))
 
 
 @dataclass(frozen=True, slots=True)
-class HashQuestion:
+class MemberHashRequest:
     """The endpoints to send a HashKV request to, by member ID, and the newest revision that all of them have."""
 
     endpoints: dict[int, str]
@@ -123,7 +125,7 @@ class HashQuestion:
     largest_bytes: int
 
 
-def hash_question(view: ClusterView, newest: Snapshot | None) -> HashQuestion | None:
+def plan_hash_request(view: ClusterView, newest: Snapshot | None) -> MemberHashRequest | None:
     """Return the HashKV request for comparing the members, or None if the comparison should be skipped.
 
     HashKV blocks a member's reads and writes for 1-4 s per GB (mvcc/hash.go). If the cluster has quorum and is
@@ -133,15 +135,19 @@ def hash_question(view: ClusterView, newest: Snapshot | None) -> HashQuestion | 
     if len(voters) < 2:
         return None
     largest = max(status.db_size_bytes for _, status in voters.values())
-    if judge_quorum(view).verdict.is_held and largest > SMALL_BYTES and not _is_hinted(view, newest):
+    if (
+        evaluate_quorum(view).verdict.has_quorum
+        and largest > SMALL_DATABASE_BYTES
+        and not _is_divergence_suspected(view, newest)
+    ):
         return None
     endpoints = {member_id: endpoint for member_id, (endpoint, _) in voters.items()}
-    return HashQuestion(endpoints, min(status.revision for _, status in voters.values()), largest)
+    return MemberHashRequest(endpoints, min(status.revision for _, status in voters.values()), largest)
 
 
-def _is_hinted(view: ClusterView, newest: Snapshot | None) -> bool:
-    by_revision = judge_divergence(view, ())
-    verification = newest.newest_proofs.get(ProofLevel.CONSISTENT) if newest is not None else None
-    verification_failed = verification is not None and verification.result is ProofResult.FAILED
+def _is_divergence_suspected(view: ClusterView, newest: Snapshot | None) -> bool:
+    by_revision = detect_divergence(view, ())
+    verification = newest.newest_verifications.get(VerificationLevel.CONSISTENT) if newest is not None else None
+    verification_failed = verification is not None and verification.result is VerificationResult.FAILED
     has_corrupt_alarm = any("CORRUPT" in kinds for kinds in alarm_kinds(view).values())
-    return has_corrupt_alarm or verification_failed or bool(by_revision.odd or by_revision.dispute)
+    return has_corrupt_alarm or verification_failed or bool(by_revision.outliers or by_revision.conflict)

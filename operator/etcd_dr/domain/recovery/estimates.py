@@ -8,7 +8,7 @@ from math import ceil
 from etcd_dr.domain.recovery.assessment import Assessment
 
 
-def duration_text(seconds: float) -> str:
+def format_duration_estimate(seconds: float) -> str:
     """Format a duration, rounded up, such as `45 s`, `12 min`, `3 h 20 min` or `4 days`."""
     minutes = ceil(seconds / 60)
     if seconds < 120:
@@ -18,7 +18,7 @@ def duration_text(seconds: float) -> str:
     return f"{minutes // 60} h {minutes % 60} min" if minutes < 48 * 60 else f"{ceil(minutes / 1440)} days"
 
 
-def megabytes(size_bytes: int) -> str:
+def format_size_estimate(size_bytes: int) -> str:
     """Format a byte count in decimal megabytes.
 
     A nonzero size below 10 MB has one decimal place and is shown as at least 0.1 MB.
@@ -27,12 +27,12 @@ def megabytes(size_bytes: int) -> str:
     return f"{size_mb:,.0f} MB" if size_mb >= 10 or not size_bytes else f"{max(size_mb, 0.1):.1f} MB"
 
 
-def short_of_room(assessment: Assessment, required_bytes: Mapping[str, int]) -> list[str]:
+def find_disk_space_shortages(assessment: Assessment, required_bytes: Mapping[str, int]) -> list[str]:
     """Return a message for each inspected node that has less free disk space than it requires."""
     disks = {m.node: m.node_state.value.disk for m in assessment.members if m.node_state.value is not None}
     return [
-        f"not enough disk space on {node} ({megabytes(disk.free_bytes)} free, "
-        f"{megabytes(required_bytes[node])} required)"
+        f"not enough disk space on {node} ({format_size_estimate(disk.free_bytes)} free, "
+        f"{format_size_estimate(required_bytes[node])} required)"
         for node, disk in disks.items()
         if disk is not None and disk.free_bytes < required_bytes.get(node, 0)
     ]

@@ -10,13 +10,13 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, platform_named, wipe_etcd
+from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, get_platform, wipe_etcd_command
 from etcd_dr.domain.recovery.assessment import Assessment, MemberVerdict
-from etcd_dr.domain.recovery.new_cluster import NewCluster
-from etcd_dr.domain.recovery.plan import API_SERVER, api_nodes, aside_name
-from etcd_dr.domain.recovery.talos import labels_anywhere
+from etcd_dr.domain.recovery.new_cluster import NewClusterSpec
+from etcd_dr.domain.recovery.plan import API_SERVER, api_server_nodes, aside_suffix
+from etcd_dr.domain.recovery.talos import fallback_wipe_labels
 from etcd_dr.hints import ShellCommand, hint
 
 _ORPHANED_PODS = (
@@ -30,7 +30,7 @@ _RESTART_KUBELET = hint(
     ShellCommand("kubectl get pods -A"),
     ShellCommand("crictl ps"),
 )
-_KUBERNETES = (
+_KUBERNETES_TASKS = (
     (
         "Restart every kube-apiserver that this recovery did not stop, including those on other machines. Until "
         "then, they serve stale data from their watch cache (kubernetes/kubernetes#118501)."
@@ -46,7 +46,7 @@ _KUBERNETES = (
         ShellCommand("kubectl get events -A"),
     ),
 )
-_KUBEADM = (
+_KUBEADM_TASKS = (
     (hint("Restart the kubelet on each worker node, one node at a time:", _RESTART_KUBELET)),
     (
         "Restart your applications' operators. Also restart every kube-apiserver that this recovery did not stop, "
@@ -58,7 +58,7 @@ _KUBEADM = (
         ShellCommand("kubectl get pods -A"),
     ),
 )
-_TALOS = (
+_TALOS_TASKS = (
     (
         hint(
             "Restart the kubelet on each node, including workers, one node at a time:",
@@ -79,12 +79,12 @@ _TALOS = (
         )
     ),
 )
-_COMES_BACK = hint(
+_EXCLUDED_NODE_HINT = hint(
     "Keep etcd stopped on any excluded node, because its data belongs to the old cluster.",
     "When the node is reachable again, run this command to move that data aside and add the node to the new cluster:",
     ShellCommand("etcd-dr recover run"),
 )
-_MAY_SERVE = hint(
+_UNCONFIGURED_MEMBER_HINT = hint(
     "If an excluded member still serves another cluster, such as the cluster that the snapshot came from, do not "
     "change that member.",
     "Otherwise, keep etcd stopped on that member, because its data belongs to the old cluster.",
@@ -93,14 +93,14 @@ _MAY_SERVE = hint(
     ShellCommand("etcd-dr recover run"),
 )
 """Advice for an excluded member whose machine was never inspected. The advice must not put its data at risk."""
-_OWN_RELEASE = hint(
+_HELM_RELEASE_HINT = hint(
     "If etcd-dr runs in this cluster, the restore also rolls back its Helm release and Secrets. etcd-dr then uses "
     "its old settings for the store, the schedule and retention.",
     "If you upgraded the Helm release after the restore point, repeat the upgrade now. Otherwise, the old retention "
     "settings may delete snapshots. To see the restored release, run:",
     ShellCommand("helm list --all-namespaces"),
 )
-_OTHER_CLIENTS = (
+_OTHER_CLIENT_TASKS = (
     (
         "Restart all clients that watch this etcd cluster. Their existing watches fail with 'required revision has "
         "been compacted'."
@@ -108,13 +108,13 @@ _OTHER_CLIENTS = (
 )
 
 
-def afterwards(
+def follow_up_tasks(
     assessment: Assessment,
-    new_cluster: NewCluster | None,
+    new_cluster: NewClusterSpec | None,
     recovery_id: str,
     *,
-    knows_store: bool,
-    emptied: Collection[str] = (),
+    is_store_available: bool,
+    emptied_nodes: Collection[str] = (),
     is_restore: bool = False,
 ) -> tuple[str, ...]:
     """Return the tasks that the user must perform after the recovery.
@@ -124,9 +124,9 @@ def afterwards(
     """
     cluster = assessment.cluster
     is_talos = assessment.is_talos
-    leaves_data = any(m.node in emptied and not m.is_empty for m in assessment.members)
-    tasks = _after_new_cluster(assessment, new_cluster) if new_cluster is not None else []
-    if new_cluster is not None and not is_talos and not knows_store:
+    leaves_data = any(m.node in emptied_nodes and not m.is_empty for m in assessment.members)
+    tasks = _new_cluster_tasks(assessment, new_cluster) if new_cluster is not None else []
+    if new_cluster is not None and not is_talos and not is_store_available:
         tasks.append(
             hint(
                 "The store was unavailable when this plan was created, so the new cluster ID may not be registered. "
@@ -135,10 +135,10 @@ def afterwards(
             )
         )
     if is_restore and _stores_kubernetes(assessment):
-        tasks.append(_OWN_RELEASE)
+        tasks.append(_HELM_RELEASE_HINT)
     if leaves_data:
         tasks.append(
-            f"The old data is kept next to the new data, with the suffix .{aside_name(recovery_id)}. Delete it after "
+            f"The old data is kept next to the new data, with the suffix .{aside_suffix(recovery_id)}. Delete it after "
             "the cluster has been stable for a few days."
         )
     if any(m.cause is Cause.NO_SPACE for m in assessment.members):
@@ -159,23 +159,24 @@ def afterwards(
 
 
 def _stores_kubernetes(assessment: Assessment) -> bool:
-    if assessment.is_talos or assessment.server is not None or platform_named(assessment.platform).has_kubelet:
+    if assessment.is_talos or assessment.server is not None or get_platform(assessment.platform).has_kubelet:
         return True
     nodes = (member.node_state.value for member in assessment.members)
     return any(node is not None and API_SERVER in node.writers for node in nodes)
 
 
-def _after_new_cluster(assessment: Assessment, new_cluster: NewCluster) -> list[str]:
+def _new_cluster_tasks(assessment: Assessment, new_cluster: NewClusterSpec) -> list[str]:
     is_talos = assessment.is_talos
     has_writers = (
-        any(member.writers for member in new_cluster.planned.members) or platform_named(assessment.platform).has_kubelet
+        any(member.writers for member in new_cluster.membership.members)
+        or get_platform(assessment.platform).has_kubelet
     )
     if is_talos:
-        tasks = list(_TALOS)
-    elif api_nodes(assessment, new_cluster.planned.nodes):
-        tasks = list(_KUBEADM)
+        tasks = list(_TALOS_TASKS)
+    elif api_server_nodes(assessment, new_cluster.membership.nodes):
+        tasks = list(_KUBEADM_TASKS)
     else:
-        tasks = list(_KUBERNETES if has_writers else _OTHER_CLIENTS)
+        tasks = list(_KUBERNETES_TASKS if has_writers else _OTHER_CLIENT_TASKS)
     if not new_cluster.bump_revision:
         tasks.insert(
             0,
@@ -184,12 +185,12 @@ def _after_new_cluster(assessment: Assessment, new_cluster: NewCluster) -> list[
         )
     lost = ", ".join(m.name for m in assessment.members if m.verdict is MemberVerdict.SAID_LOST)
     # A member without a name never started, so there is no process to keep stopped. Its address may be a typo.
-    nameless = {m.name for m in assessment.members if m.id is not None and m.name == id_text(m.id)}
+    nameless = {m.name for m in assessment.members if m.id is not None and m.name == format_etcd_id(m.id)}
     without_node = {m.name for m in assessment.members if not m.node}
     excluded_groups: dict[tuple[str, str], list[str]] = {}
-    for name, reason in new_cluster.planned.excluded.items():
+    for name, reason in new_cluster.membership.excluded.items():
         if name not in nameless:
-            advice = _MAY_SERVE if name in without_node else _COMES_BACK
+            advice = _UNCONFIGURED_MEMBER_HINT if name in without_node else _EXCLUDED_NODE_HINT
             excluded_groups.setdefault((reason, "" if is_talos else advice), []).append(name)
     tasks += [
         hint(f"Excluded from the new cluster: {', '.join(names)} ({reason}).", advice)
@@ -203,7 +204,7 @@ def _after_new_cluster(assessment: Assessment, new_cluster: NewCluster) -> list[
                     "with outdated data and cause data inconsistency.",
                     "If the member's node belongs to another running cluster, do not wipe it. Otherwise, wipe the "
                     "node before it can reconnect to the other nodes:",
-                    ShellCommand(wipe_etcd("NODE", labels_anywhere(assessment))),
+                    ShellCommand(wipe_etcd_command("NODE", fallback_wipe_labels(assessment))),
                 )
             )
         tasks.append(

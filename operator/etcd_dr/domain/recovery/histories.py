@@ -17,17 +17,17 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from datetime import datetime
 
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
-from etcd_dr.domain.snapshots.new_beginning import UNWRITTEN
-from etcd_dr.domain.text import count
+from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION
+from etcd_dr.domain.text import format_count
 
-_KEPT = "The old data is moved aside, not deleted"
+_MOVED_ASIDE_NOTE = "The old data is moved aside, not deleted"
 
 
 @dataclass(frozen=True, slots=True)
-class History:
+class DataHistory:
     """One version of the cluster's data and the members that have it. Unknown values are None."""
 
     cluster_id: int | None
@@ -37,14 +37,16 @@ class History:
     is_serving: bool
 
     @classmethod
-    def of(cls, members: Sequence[MemberAssessment], cluster_id: int | None) -> History:
+    def of(cls, members: Sequence[MemberAssessment], cluster_id: int | None) -> DataHistory:
         write_times = [m.written_at for m in members if m.written_at is not None]
         is_serving = any(m.is_live and m.verdict is not MemberVerdict.ANSWERS for m in members)
         names = tuple(m.name for m in members)
-        return cls(cluster_id, names, _highest(members), max(write_times, default=None), is_serving)
+        return cls(cluster_id, names, _highest_revision(members), max(write_times, default=None), is_serving)
 
     def __str__(self) -> str:
-        cluster = f"etcd cluster {id_text(self.cluster_id)}" if self.cluster_id is not None else "an unknown cluster"
+        cluster = (
+            f"etcd cluster {format_etcd_id(self.cluster_id)}" if self.cluster_id is not None else "an unknown cluster"
+        )
         details = f"revision {self.revision}" if self.revision is not None else "revision unknown"
         if self.is_serving:
             details += ", serving requests"
@@ -53,22 +55,22 @@ class History:
         return f"{cluster} on {', '.join(self.members)} ({details})"
 
 
-def _highest(members: Sequence[MemberAssessment]) -> int | None:
+def _highest_revision(members: Sequence[MemberAssessment]) -> int | None:
     return max((m.revision for m in members if m.revision is not None), default=None)
 
 
-def rivals(assessment: Assessment) -> tuple[MemberAssessment, ...]:
+def diverged_members(assessment: Assessment) -> tuple[MemberAssessment, ...]:
     """Return the members that may have writes that the cluster lacks, because their data is foreign or has diverged."""
-    return (*assessment.rivals, *(m for m in assessment.members if revisions_of_its_own(assessment, m)))
+    return (*assessment.foreign_members, *(m for m in assessment.members if count_extra_revisions(assessment, m)))
 
 
-def revisions_of_its_own(assessment: Assessment, member: MemberAssessment) -> int:
+def count_extra_revisions(assessment: Assessment, member: MemberAssessment) -> int:
     """Return a lower bound on the number of revisions that a damaged member has and the intact members lack.
 
     Members are queried one at a time, so one revision is allowed for each additional applied Raft entry. If quorum is
     lost, a member with an intact database is an ordinary rebuild source, and the result is 0.
     """
-    is_survivor = member.can_be_source and not assessment.is_held
+    is_survivor = member.can_be_source and not assessment.has_quorum
     if member.verdict is not MemberVerdict.DAMAGED or is_survivor or member.revision is None:
         return 0
     ahead = 0
@@ -79,52 +81,52 @@ def revisions_of_its_own(assessment: Assessment, member: MemberAssessment) -> in
     return ahead
 
 
-def histories(assessment: Assessment) -> tuple[History, ...]:
+def list_histories(assessment: Assessment) -> tuple[DataHistory, ...]:
     """Return the members' histories with this cluster's first, or an empty tuple if no member has diverged."""
-    others = _others(assessment)
-    cluster_members = _own(assessment)
-    cluster_history = [History.of(cluster_members, assessment.cluster_id)] if cluster_members else []
+    others = _diverged_histories(assessment)
+    cluster_members = _cluster_members(assessment)
+    cluster_history = [DataHistory.of(cluster_members, assessment.cluster_id)] if cluster_members else []
     return (*cluster_history, *others) if others else ()
 
 
-def _own(assessment: Assessment) -> list[MemberAssessment]:
-    diverged = rivals(assessment)
-    return [m for m in assessment.members if m.is_witness and m not in diverged]
+def _cluster_members(assessment: Assessment) -> list[MemberAssessment]:
+    diverged = diverged_members(assessment)
+    return [m for m in assessment.members if m.has_cluster_data and m not in diverged]
 
 
-def _others(assessment: Assessment) -> list[History]:
+def _diverged_histories(assessment: Assessment) -> list[DataHistory]:
     groups: dict[tuple[int | None, bool], list[MemberAssessment]] = {}
-    for member in rivals(assessment):
-        groups.setdefault((member.history, member.began_anew), []).append(member)
-    return [History.of(members, cluster_id) for (cluster_id, _), members in groups.items()]
+    for member in diverged_members(assessment):
+        groups.setdefault((member.data_cluster_id, member.is_rebootstrapped), []).append(member)
+    return [DataHistory.of(members, cluster_id) for (cluster_id, _), members in groups.items()]
 
 
-def blocking_rivals(assessment: Assessment) -> tuple[MemberAssessment, ...]:
+def blocking_diverged_members(assessment: Assessment) -> tuple[MemberAssessment, ...]:
     """Return the diverged members that prevent any recovery method from being recommended.
 
     Members that were bootstrapped again on empty disks are excluded. The earlier data is preferred over theirs, and
     their new writes are reported as a loss.
     """
-    return tuple(member for member in rivals(assessment) if not member.began_anew)
+    return tuple(member for member in diverged_members(assessment) if not member.is_rebootstrapped)
 
 
-def history_text(assessment: Assessment) -> str:
+def describe_histories(assessment: Assessment) -> str:
     """Describe the conflicting histories in one sentence, or return an empty string if there is no conflict."""
-    versions = histories(assessment)
+    versions = list_histories(assessment)
     if len(versions) < 2:
         return ""
     return f"the members have {len(versions)} conflicting versions of the data: {'; '.join(map(str, versions))}"
 
 
-def loss_of_replacing(assessment: Assessment, member: MemberAssessment) -> Loss:
+def replacement_loss(assessment: Assessment, member: MemberAssessment) -> Loss:
     """Return the data loss from replacing a member's data with the running cluster's data."""
-    if extra_revisions := revisions_of_its_own(assessment, member):
-        cluster_revision = _highest(_own(assessment))
+    if extra_revisions := count_extra_revisions(assessment, member):
+        cluster_revision = _highest_revision(_cluster_members(assessment))
         return Loss(
-            text=f"at least {count(extra_revisions, 'revision')} stored only on {member.name} "
-            f"(at revision {member.revision}; the other members are at revision {cluster_revision}). {_KEPT}"
+            text=f"at least {format_count(extra_revisions, 'revision')} stored only on {member.name} "
+            f"(at revision {member.revision}; the other members are at revision {cluster_revision}). {_MOVED_ASIDE_NOTE}"
         )
-    if member not in assessment.rivals:
+    if member not in assessment.foreign_members:
         differs = member.is_live and member.verdict is MemberVerdict.DAMAGED
         text = (
             f"any data that exists only on {member.name}. The member's data directory is moved aside, so you can "
@@ -133,29 +135,29 @@ def loss_of_replacing(assessment: Assessment, member: MemberAssessment) -> Loss:
         return Loss(seconds=0.0, revisions=0, text=text) if differs else NO_LOSS
     revision = f" (revision {member.revision})" if member.revision is not None else ""
     return Loss(
-        text=f"all data that exists only on {member.name}{revision}. That member has diverged from the cluster. {_KEPT}"
+        text=f"all data that exists only on {member.name}{revision}. That member has diverged from the cluster. {_MOVED_ASIDE_NOTE}"
     )
 
 
-def loss_of_going_back(assessment: Assessment, source: MemberAssessment) -> Loss:
+def diverged_rebuild_loss(assessment: Assessment, source: MemberAssessment) -> Loss:
     """Return the data loss from rebuilding the cluster from the diverged member `source`."""
-    cluster_members = _own(assessment)
+    cluster_members = _cluster_members(assessment)
     unapplied = f"Any write that {source.name} had not yet applied is lost"
     if not cluster_members:
         return Loss(text=f"possibly the most recent writes. {unapplied}")
     names = ", ".join(m.name for m in cluster_members)
-    revision = _highest(cluster_members)
-    if revision == UNWRITTEN:
+    revision = _highest_revision(cluster_members)
+    if revision == INITIAL_REVISION:
         return Loss(
             text=f"possibly the most recent writes. {unapplied}. The current database on {names} contains no keys"
         )
     revision_note = f" (revision {revision})" if revision is not None else ""
-    return Loss(text=f"all data that exists only on {names}{revision_note}. {unapplied}. {_KEPT}")
+    return Loss(text=f"all data that exists only on {names}{revision_note}. {unapplied}. {_MOVED_ASIDE_NOTE}")
 
 
-def with_rivals(loss: Loss, assessment: Assessment) -> Loss:
+def with_diverged_data(loss: Loss, assessment: Assessment) -> Loss:
     """Extend `loss` with the data of the diverged members, which the new cluster does not include."""
-    others = _others(assessment)
+    others = _diverged_histories(assessment)
     if not others:
         return loss
     excluded = " and ".join(map(str, others))

@@ -23,7 +23,7 @@ from typing import Any, Literal, TypeVar
 from pydantic import AwareDatetime, BaseModel, Field, ValidationError
 
 from etcd_dr.domain.records import canonical_json, invalid_record, parse_versioned
-from etcd_dr.domain.recovery.losses import KeptRecord
+from etcd_dr.domain.recovery.losses import RecoveryRecord
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import JournalDamaged, ManifestInvalid, ManifestVersionUnknown
 from etcd_dr.hints import ShellCommand, hint
@@ -31,14 +31,14 @@ from etcd_dr.hints import ShellCommand, hint
 MAX_PLAN_BYTES = 4 << 20
 MAX_ENTRY_BYTES = 256 << 10
 MAX_LOCK_BYTES = 64 << 10
-_VERSION = 1
+_FORMAT_VERSION = 1
 """The format version of plans, journal entries and locks."""
 _RECOVERY_ID = re.compile(r"[0-9A-Za-z][0-9A-Za-z_-]{0,79}", re.ASCII)
 _ENTRY_NAME = re.compile(r"(\d{6})\.json", re.ASCII)
 _REPORT_NAME = re.compile(r"report\.(md|json)", re.ASCII)
-Facts = dict[str, str | int | float | bool | None]
+StepFacts = dict[str, str | int | float | bool | None]
 """The results of a step as JSON values, for use by later steps and reports."""
-Kept = TypeVar("Kept", bound=BaseModel)
+_RecordT = TypeVar("_RecordT", bound=BaseModel)
 
 
 class EntryKind(StrEnum):
@@ -57,7 +57,7 @@ class EntryKind(StrEnum):
     ABORTED = "aborted"
 
 
-class JournalEntry(KeptRecord):
+class JournalEntry(RecoveryRecord):
     """An entry in the recovery journal. The `step` field is empty if the entry applies to the entire recovery. The `at`
     field is a UTC timestamp from the machine that wrote the entry."""
 
@@ -70,7 +70,7 @@ class JournalEntry(KeptRecord):
     by: str = Field(default="", description="The `user@host` that wrote the entry.")
     detail: str = ""
     seconds: float | None = None
-    facts: Facts = Field(default_factory=dict)
+    facts: StepFacts = Field(default_factory=dict)
     """The results of the step, such as digests, IDs and the names of directories that were moved aside."""
 
 
@@ -84,11 +84,11 @@ class RecoveryState(StrEnum):
     ABORTED = "aborted"
 
     @property
-    def is_over(self) -> bool:
+    def is_terminal(self) -> bool:
         return self in (RecoveryState.FINISHED, RecoveryState.ABORTED)
 
 
-_STATES = {
+_STATE_AFTER_ENTRY = {
     EntryKind.BEGUN: RecoveryState.UNDER_WAY,
     EntryKind.ABORTING: RecoveryState.ABORTING,
     EntryKind.FINISHED: RecoveryState.FINISHED,
@@ -105,13 +105,13 @@ class JournalProgress:
 
     state: RecoveryState
     done: frozenset[str]
-    touched: tuple[str, ...]
-    facts: dict[str, Facts]
+    started_steps: tuple[str, ...]
+    facts: dict[str, StepFacts]
     last_failure: JournalEntry | None = None
-    begun_at: datetime | None = None
-    waited_for: frozenset[str] = frozenset()
+    started_at: datetime | None = None
+    paused_steps: frozenset[str] = frozenset()
     """The steps at which the recovery paused for the user."""
-    ended_at: datetime | None = None
+    finished_at: datetime | None = None
     """The time at which the recovery finished or was aborted."""
 
     @classmethod
@@ -122,12 +122,12 @@ class JournalProgress:
         done: set[str] = set()
         paused_steps: set[str] = set()
         started_steps: list[str] = []
-        facts: dict[str, Facts] = {}
+        facts: dict[str, StepFacts] = {}
         started_at: datetime | None = None
         finished_at: datetime | None = None
         for entry in entries:
-            state = _STATES.get(entry.kind, state)
-            finished_at = (finished_at or entry.at) if state.is_over else None
+            state = _STATE_AFTER_ENTRY.get(entry.kind, state)
+            finished_at = (finished_at or entry.at) if state.is_terminal else None
             match entry.kind:
                 case EntryKind.BEGUN:
                     started_at = entry.at
@@ -154,16 +154,16 @@ class JournalProgress:
         return cls(
             state=state,
             done=frozenset(done),
-            touched=tuple(started_steps),
+            started_steps=tuple(started_steps),
             facts=facts,
             last_failure=failure,
-            begun_at=started_at,
-            waited_for=frozenset(paused_steps),
-            ended_at=finished_at,
+            started_at=started_at,
+            paused_steps=frozenset(paused_steps),
+            finished_at=finished_at,
         )
 
 
-class RecoveryLock(KeptRecord):
+class RecoveryLock(RecoveryRecord):
     """Identifies the recovery that is in progress for this cluster. The `place` field contains the recovery's state
     directory. When you resume a recovery, etcd-dr uses `by` and `place` to determine whether you already hold the
     lock."""
@@ -200,7 +200,7 @@ def entry_number(name: str) -> int | None:
     return int(match[1]) or None
 
 
-def checked_entries(entries: Iterable[JournalEntry], *, recovery_id: str, subject: str) -> tuple[JournalEntry, ...]:
+def validate_entries(entries: Iterable[JournalEntry], *, recovery_id: str, subject: str) -> tuple[JournalEntry, ...]:
     """Return the entries sorted by number.
 
     Raises JournalDamaged if an entry is missing or belongs to another recovery.
@@ -208,20 +208,22 @@ def checked_entries(entries: Iterable[JournalEntry], *, recovery_id: str, subjec
     ordered = tuple(sorted(entries, key=lambda entry: entry.number))
     for expected, entry in enumerate(ordered, start=1):
         if entry.number != expected:
-            raise damaged(f"journal entry {expected} is missing (the next entry is {entry.number})", subject=subject)
+            raise journal_damaged_error(
+                f"journal entry {expected} is missing (the next entry is {entry.number})", subject=subject
+            )
         if entry.recovery_id != recovery_id:
-            raise damaged(
+            raise journal_damaged_error(
                 f"journal entry {expected} belongs to a different recovery ({entry.recovery_id})", subject=subject
             )
     return ordered
 
 
-def common_length(first: Sequence[JournalEntry], second: Sequence[JournalEntry]) -> int:
+def common_prefix_length(first: Sequence[JournalEntry], second: Sequence[JournalEntry]) -> int:
     pairs = zip(first, second, strict=False)
     return next((index for index, (left, right) in enumerate(pairs) if left != right), min(len(first), len(second)))
 
 
-def damaged(message: str, *, subject: str) -> JournalDamaged:
+def journal_damaged_error(message: str, *, subject: str) -> JournalDamaged:
     return JournalDamaged(
         message,
         subject=subject,
@@ -229,7 +231,7 @@ def damaged(message: str, *, subject: str) -> JournalDamaged:
     )
 
 
-def validated(document: Mapping[str, Any], model: type[Kept], *, subject: str) -> Kept:
+def validate_recovery_record(document: Mapping[str, Any], model: type[_RecordT], *, subject: str) -> _RecordT:
     """Validate `document` against a model. Raises ManifestInvalid with the first validation error."""
     try:
         return model.model_validate(document)
@@ -237,17 +239,19 @@ def validated(document: Mapping[str, Any], model: type[Kept], *, subject: str) -
         raise invalid_record(subject, error) from error
 
 
-def parse(kind: type[Kept], body: bytes, *, subject: str) -> Kept:
+def parse_recovery_record(model: type[_RecordT], body: bytes, *, subject: str) -> _RecordT:
     """Parse a stored plan, journal entry or lock.
 
     Raises ManifestVersionUnknown if the format version is not supported, and JournalDamaged if the record is invalid.
     """
     try:
-        return validated(parse_versioned(body, subject=subject, known=_VERSION), kind, subject=subject)
+        return validate_recovery_record(
+            parse_versioned(body, subject=subject, supported_version=_FORMAT_VERSION), model, subject=subject
+        )
     except ManifestVersionUnknown:
         raise
     except ManifestInvalid as error:
-        raise damaged(error.message, subject=subject) from error
+        raise journal_damaged_error(error.message, subject=subject) from error
 
 
 def plan_document(plan: Plan) -> dict[str, Any]:
@@ -262,19 +266,19 @@ def parse_plan_file(body: bytes, *, subject: str) -> Plan:
     fields are also rejected, because they could describe work that this release would skip.
     """
     if len(body) > MAX_PLAN_BYTES:
-        raise _damaged(subject, "the file is too large")
+        raise _invalid_plan_error(subject, "the file is too large")
     try:
-        document = parse_versioned(body, subject=subject, known=_VERSION)
+        document = parse_versioned(body, subject=subject, supported_version=_FORMAT_VERSION)
         recorded_digest = document.pop("digest", None)
-        plan = validated(document, Plan, subject=subject)
+        plan = validate_recovery_record(document, Plan, subject=subject)
     except ManifestInvalid as error:
-        raise _damaged(subject, error.message) from error
+        raise _invalid_plan_error(subject, error.message) from error
     if json.dumps(document, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode() != canonical_json(plan):
-        raise _damaged(
+        raise _invalid_plan_error(
             subject, "the file contains fields or value formats that this version of etcd-dr does not support"
         )
     if recorded_digest is not None and recorded_digest != str(plan.digest):
-        raise _damaged(
+        raise _invalid_plan_error(
             subject,
             f"the plan was modified after it was created (computed digest {plan.short_digest}…, recorded digest "
             f"{str(recorded_digest)[:80]})",
@@ -282,7 +286,7 @@ def parse_plan_file(body: bytes, *, subject: str) -> Plan:
     return plan
 
 
-def _damaged(subject: str, reason: str) -> JournalDamaged:
+def _invalid_plan_error(subject: str, reason: str) -> JournalDamaged:
     return JournalDamaged(
         f"invalid plan file: {reason}",
         subject=subject,

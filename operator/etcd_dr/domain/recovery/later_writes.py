@@ -12,12 +12,12 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from etcd_dr.domain.cluster import parse_id_text
-from etcd_dr.domain.members.observation import by_clock
+from etcd_dr.domain.cluster import parse_etcd_id
+from etcd_dr.domain.members.observation import to_remote_time
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 
 _IN_FLIGHT_ENTRIES = 10
 """The tolerance for comparing a member's revision with its applied index, which etcd does not read atomically."""
@@ -29,7 +29,7 @@ class LaterWrites:
 
     at_least: int = 0
     is_exact: bool = False
-    unknown_because: str = ""
+    unknown_reason: str = ""
 
     @property
     def revisions(self) -> int | None:
@@ -37,20 +37,20 @@ class LaterWrites:
         return self.at_least if self.is_exact else None
 
     @property
-    def clause(self) -> str:
+    def message_suffix(self) -> str:
         """A sentence about the number of lost revisions, or an empty string if there is nothing to report.
 
         The sentence starts with ". " so that it can be appended to a message that has no final period.
         """
-        if self.unknown_because:
-            return f". The number of lost revisions is unknown, because {self.unknown_because}"
+        if self.unknown_reason:
+            return f". The number of lost revisions is unknown, because {self.unknown_reason}"
         if self.is_exact:
-            return f". The loss is currently {count(self.at_least, 'revision')}"
-        return f". The loss is at least {count(self.at_least, 'revision')}" if self.at_least else ""
+            return f". The loss is currently {format_count(self.at_least, 'revision')}"
+        return f". The loss is at least {format_count(self.at_least, 'revision')}" if self.at_least else ""
 
 
 @dataclass(frozen=True, slots=True)
-class _Position:
+class _HistoryPosition:
     """A position in a cluster's write history. Unknown values are None."""
 
     cluster_id: int | None
@@ -58,34 +58,34 @@ class _Position:
     applied_index: int | None
 
     @classmethod
-    def of_snapshot(cls, snapshot: Snapshot) -> _Position:
+    def of_snapshot(cls, snapshot: Snapshot) -> _HistoryPosition:
         manifest = snapshot.manifest
-        return cls(parse_id_text(manifest.source.cluster_id), revision_of(snapshot), manifest.database.consistent_index)
+        return cls(parse_etcd_id(manifest.source.cluster_id), revision_of(snapshot), manifest.database.consistent_index)
 
 
 def writes_after_restore_point(
     assessment: Assessment, snapshots: Sequence[Snapshot], base: Snapshot, *, revision: int
 ) -> LaterWrites:
     """Count the writes after `revision`, which is the revision of `base` or of a later point in its change log."""
-    members = [member for member in assessment.members if member.is_witness and member.revision is not None]
+    members = [member for member in assessment.members if member.has_cluster_data and member.revision is not None]
     later = [snapshot for snapshot in _cluster_snapshots(assessment, snapshots) if snapshot.order > base.order]
     if base.summary.is_imported:
-        return LaterWrites(unknown_because="the snapshot was imported from a file")
-    if not all(_continues(assessment, base, snapshot) for snapshot in later):
-        return LaterWrites(unknown_because="the cluster was restored or bootstrapped again after this snapshot")
-    if assessment.setback is not None or not all(shares_history(assessment, member, base) for member in members):
-        return LaterWrites(unknown_because="the members' data has diverged from the snapshot")
+        return LaterWrites(unknown_reason="the snapshot was imported from a file")
+    if not all(_is_continuation(assessment, base, snapshot) for snapshot in later):
+        return LaterWrites(unknown_reason="the cluster was restored or bootstrapped again after this snapshot")
+    if assessment.regression is not None or not all(shares_history(assessment, member, base) for member in members):
+        return LaterWrites(unknown_reason="the members' data has diverged from the snapshot")
     if may_have_been_bootstrapped_since(assessment, base):
         return LaterWrites(
-            unknown_because="the data directories may have been created after the snapshot, so this may be a newly "
+            unknown_reason="the data directories may have been created after the snapshot, so this may be a newly "
             "bootstrapped cluster"
         )
     highest = _highest_revision(assessment, snapshots, members, [base, *later])
     lower_bound = assessment.revisions_between(revision, highest)
     if lower_bound is None:
-        return LaterWrites(unknown_because="a recovery bumped the revision after the restore point")
-    is_serving = assessment.is_held and any(member.is_live for member in members)
-    return LaterWrites(lower_bound, is_exact=is_serving and not assessment.dispute)
+        return LaterWrites(unknown_reason="a recovery bumped the revision after the restore point")
+    is_serving = assessment.has_quorum and any(member.is_live for member in members)
+    return LaterWrites(lower_bound, is_exact=is_serving and not assessment.data_conflict)
 
 
 def writes_missing_on(assessment: Assessment, snapshots: Sequence[Snapshot], survivor: MemberAssessment) -> LaterWrites:
@@ -93,13 +93,13 @@ def writes_missing_on(assessment: Assessment, snapshots: Sequence[Snapshot], sur
     newest = _cluster_snapshots(assessment, snapshots)[-1:]
     for snapshot in newest:
         if not shares_history(assessment, survivor, snapshot) and not follows_recovery(assessment, survivor, snapshot):
-            return LaterWrites(unknown_because=f"the data on {survivor.name} has diverged from snapshot {snapshot.id}")
-    members = [member for member in assessment.members if member.is_witness]
+            return LaterWrites(unknown_reason=f"the data on {survivor.name} has diverged from snapshot {snapshot.id}")
+    members = [member for member in assessment.members if member.has_cluster_data]
     lower_bound = assessment.revisions_between(
         survivor.revision, _highest_revision(assessment, snapshots, members, newest)
     )
     if lower_bound is None:
-        return LaterWrites(unknown_because=f"the data on {survivor.name} predates the last recovery")
+        return LaterWrites(unknown_reason=f"the data on {survivor.name} predates the last recovery")
     return LaterWrites(lower_bound)
 
 
@@ -109,9 +109,9 @@ def shares_history(assessment: Assessment, member: MemberAssessment, snapshot: S
         return True
     if member.revision < revision_of(snapshot) and _was_created_after(member, snapshot):
         return False
-    cluster_id = None if assessment.is_talos else member.history  # Talos does not report etcd's cluster ID
-    position = _Position(cluster_id, member.revision, member.applied_index)
-    return _fit_one_history(assessment, position, _Position.of_snapshot(snapshot))
+    cluster_id = None if assessment.is_talos else member.data_cluster_id  # Talos does not report etcd's cluster ID
+    position = _HistoryPosition(cluster_id, member.revision, member.applied_index)
+    return _can_share_history(assessment, position, _HistoryPosition.of_snapshot(snapshot))
 
 
 def may_have_been_bootstrapped_since(assessment: Assessment, snapshot: Snapshot) -> bool:
@@ -119,7 +119,7 @@ def may_have_been_bootstrapped_since(assessment: Assessment, snapshot: Snapshot)
 
     A cluster that was bootstrapped again keeps its IDs, and can catch up with the snapshot's revision.
     """
-    members = [member for member in assessment.members if member.is_witness and member.revision is not None]
+    members = [member for member in assessment.members if member.has_cluster_data and member.revision is not None]
     return bool(members) and all(_was_created_after(member, snapshot) for member in members)
 
 
@@ -134,17 +134,17 @@ def _cluster_snapshots(assessment: Assessment, snapshots: Sequence[Snapshot]) ->
     return [
         snapshot
         for snapshot in snapshots
-        if not snapshot.summary.is_imported and parse_id_text(snapshot.summary.cluster_id) in cluster_ids
+        if not snapshot.summary.is_imported and parse_etcd_id(snapshot.summary.cluster_id) in cluster_ids
     ]
 
 
-def _continues(assessment: Assessment, older: Snapshot, newer: Snapshot) -> bool:
-    before = _Position.of_snapshot(older)
-    after = _Position.of_snapshot(newer)
-    return before.revision <= after.revision and _fit_one_history(assessment, before, after)
+def _is_continuation(assessment: Assessment, older: Snapshot, newer: Snapshot) -> bool:
+    before = _HistoryPosition.of_snapshot(older)
+    after = _HistoryPosition.of_snapshot(newer)
+    return before.revision <= after.revision and _can_share_history(assessment, before, after)
 
 
-def _fit_one_history(assessment: Assessment, *positions: _Position) -> bool:
+def _can_share_history(assessment: Assessment, *positions: _HistoryPosition) -> bool:
     lower, higher = sorted(positions, key=lambda position: (position.revision, position.applied_index or 0))
     if len({lower.cluster_id, higher.cluster_id} - {None}) > 1:
         return False
@@ -159,9 +159,9 @@ def _fit_one_history(assessment: Assessment, *positions: _Position) -> bool:
 
 def _was_created_after(member: MemberAssessment, snapshot: Snapshot) -> bool:
     node = member.node_state.value
-    if node is None or node.data is None or node.data.begun_at is None:
+    if node is None or node.data is None or node.data.created_at is None:
         return False
-    return node.data.begun_at >= by_clock(node.clock, snapshot.taken_at).replace(microsecond=0)
+    return node.data.created_at >= to_remote_time(node.clock, snapshot.taken_at).replace(microsecond=0)
 
 
 def _highest_revision(
@@ -176,7 +176,7 @@ def _highest_revision(
     ]
     unrelated = {revision_of(snapshot) for snapshot in snapshots}
     unrelated |= {member.revision or 0 for member in assessment.members if member.verdict is MemberVerdict.FOREIGN}
-    overall = assessment.highest_revision_seen
+    overall = assessment.highest_observed_revision
     if overall is not None and overall not in unrelated:
         revisions.append(overall)  # This revision is the end of the change log.
     return max(revisions, default=0)

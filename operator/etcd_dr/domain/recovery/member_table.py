@@ -8,22 +8,22 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.cluster import Member, id_text, parse_id_text
+from etcd_dr.domain.cluster import Member, format_etcd_id, parse_etcd_id
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.members.cluster_view import ClusterView
-from etcd_dr.domain.members.observation import NOT_ASKED, EndpointObservation
-from etcd_dr.domain.members.urls import same_place
+from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation
+from etcd_dr.domain.members.urls import same_host_port
 from etcd_dr.domain.recovery.assessment import (
-    Gathered,
+    AssessmentInput,
     MemberAssessment,
     MemberVerdict,
-    NodeLook,
+    NodeInspection,
 )
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember, StoredMembers, correct_members
+from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember, StoredMembers, correct_members
 
-_OF_K3S = re.compile(r"-[0-9a-f]{8}$", re.ASCII)
+_K3S_NAME_SUFFIX = re.compile(r"-[0-9a-f]{8}$", re.ASCII)
 """The suffix that k3s and RKE2 append to the node name to form the member name. It is lost with the node's data."""
 
 
@@ -41,7 +41,7 @@ class MemberTable:
     removed: tuple[MisrecordedMember, ...] = ()
 
 
-def list_members(inputs: Gathered, view: ClusterView, *, cluster_id: int | None) -> MemberTable:
+def build_member_table(inputs: AssessmentInput, view: ClusterView, *, cluster_id: int | None) -> MemberTable:
     """Determine the cluster's members and match them to the configured nodes.
 
     - The live member list is preferred. The fallbacks are the newest database on the nodes, the newest manifest that
@@ -60,7 +60,7 @@ def list_members(inputs: Gathered, view: ClusterView, *, cluster_id: int | None)
         source = f"the response of {view.members_from}"
     else:
         manifest = next((s.manifest for s in reversed(inputs.snapshots) if s.manifest.topology), None)
-        members = _topology(manifest) if manifest else ()
+        members = _manifest_members(manifest) if manifest else ()
         source = f"the manifest of snapshot {manifest.id}" if manifest else "the etcd settings on the nodes"
     newest = _newest_database(inputs, view, cluster_id)
     is_newest = manifest is None or (newest is not None and newest.revision >= manifest.database.revision)
@@ -72,50 +72,50 @@ def list_members(inputs: Gathered, view: ClusterView, *, cluster_id: int | None)
         members = voting if stored.raft is None else stored.corrected
         source = "the newest database on the nodes"
 
-    misrecorded = inputs.misrecorded(cluster_id) if _raft_ignores_lists(view) else ()
+    misrecorded = inputs.find_misrecorded_members(cluster_id) if _raft_ignores_removed_members(view) else ()
     ids = {member.id for member in members}
-    removed = tuple(entry for entry in misrecorded if entry.is_really is Misrecorded.REMOVED and entry.id in ids)
+    removed = tuple(entry for entry in misrecorded if entry.actual_role is ActualRole.REMOVED and entry.id in ids)
     members = correct_members(members, removed if view.members is not None else misrecorded)
 
-    matches = _match(members, inputs.looks, cluster_id)
-    rows = [_row(member, matches.get(member.id), view, is_voter=not member.is_learner) for member in members]
+    matches = _match_nodes(members, inputs.inspections, cluster_id)
+    rows = [_build_row(member, matches.get(member.id), view, is_voter=not member.is_learner) for member in members]
     matched_nodes = {inspection.node for inspection in matches.values()}
-    for inspection in inputs.looks:
+    for inspection in inputs.inspections:
         if inspection.node in matched_nodes:
             continue
         data = inspection.data
         has_cluster_data = data is not None and data.cluster_id is not None and data.cluster_id == cluster_id
         # An unmatched node counts as a voter only if the member list is missing or may be outdated.
         is_voter = not members or (view.members is None and has_cluster_data)
-        rows.append(_row(None, inspection, view, is_voter=is_voter))
+        rows.append(_build_row(None, inspection, view, is_voter=is_voter))
 
     if newest is not None:
         live_members = view.members.members if view.members else ()
         for index, row in enumerate(rows):
-            if _was_removed(row, newest) or _is_gone(row, newest=newest, shown=live_members):
+            if _was_removed(row, newest) or _is_stale_entry(row, newest=newest, live_members=live_members):
                 rows[index] = replace(row, is_voter=False)
     return MemberTable(
-        tuple(sorted(_with_names_of_their_own(rows), key=lambda row: row.name)),
+        tuple(sorted(_with_unique_names(rows), key=lambda row: row.name)),
         source,
         is_live=view.members is not None,
         removed=removed,
     )
 
 
-def _raft_ignores_lists(view: ClusterView) -> bool:
+def _raft_ignores_removed_members(view: ClusterView) -> bool:
     """Return whether Raft ignores removed members that are still in the member list, as it does up to etcd 3.6."""
     versions = (EtcdVersion.parse(status.version) for _, status in view.statuses)
-    return all(version is None or version.minor_line < (3, 7) for version in versions)
+    return all(version is None or version.major_minor < (3, 7) for version in versions)
 
 
-def _newest_database(inputs: Gathered, view: ClusterView, cluster_id: int | None) -> DatabasePeek | None:
+def _newest_database(inputs: AssessmentInput, view: ClusterView, cluster_id: int | None) -> DatabasePeek | None:
     """Return the node database with the highest applied index, or None if none is ahead of the live members.
 
     The live member list can be outdated. If the other members are down, a removed member may keep running and report
     its old list.
     """
     databases = []
-    for inspection in inputs.looks:
+    for inspection in inputs.inspections:
         data = inspection.data
         if not data or not data.peek or data.cluster_id != cluster_id:
             continue
@@ -123,12 +123,12 @@ def _newest_database(inputs: Gathered, view: ClusterView, cluster_id: int | None
         if data.member_id in data.peek.peer_urls:
             databases.append(data.peek)
 
-    newest = max(databases, key=_applied, default=None)
+    newest = max(databases, key=_applied_index, default=None)
     live_index = max((status.raft_applied_index for _, status in view.statuses), default=0)
-    return newest if newest is not None and _applied(newest) > live_index else None
+    return newest if newest is not None and _applied_index(newest) > live_index else None
 
 
-def _applied(peek: DatabasePeek) -> int:
+def _applied_index(peek: DatabasePeek) -> int:
     return peek.consistent_index or 0
 
 
@@ -143,16 +143,16 @@ def _was_removed(row: MemberAssessment, newest: DatabasePeek) -> bool:
     if data is None or data.peek is None or data.member_id is None or row.id in newest.peer_urls:
         return False
     shared = data.peek.peer_urls.keys() & newest.peer_urls.keys()
-    return data.member_id not in shared and len(shared) > 1 and 0 < _applied(data.peek) < _applied(newest)
+    return data.member_id not in shared and len(shared) > 1 and 0 < _applied_index(data.peek) < _applied_index(newest)
 
 
-def _is_gone(row: MemberAssessment, *, newest: DatabasePeek, shown: Sequence[Member]) -> bool:
+def _is_stale_entry(row: MemberAssessment, *, newest: DatabasePeek, live_members: Sequence[Member]) -> bool:
     """Return whether the member is in the live member list although a newer database no longer lists it."""
-    shared = newest.peer_urls.keys() & {member.id for member in shown}
-    return row.member is not None and row.member in shown and row.member.id not in shared and len(shared) > 1
+    shared = newest.peer_urls.keys() & {member.id for member in live_members}
+    return row.member is not None and row.member in live_members and row.member.id not in shared and len(shared) > 1
 
 
-def _with_names_of_their_own(rows: Sequence[MemberAssessment]) -> Iterator[MemberAssessment]:
+def _with_unique_names(rows: Sequence[MemberAssessment]) -> Iterator[MemberAssessment]:
     """Append the member ID or node name to duplicate names.
 
     If a listed member and an unmatched node share a name, only the node's row is renamed.
@@ -161,31 +161,34 @@ def _with_names_of_their_own(rows: Sequence[MemberAssessment]) -> Iterator[Membe
     row_name_counts = Counter(row.name for row in rows)
     for row in rows:
         if row.member and member_name_counts[row.name] > 1:
-            yield replace(row, name=f"{row.name}-{id_text(row.member.id)}")
+            yield replace(row, name=f"{row.name}-{format_etcd_id(row.member.id)}")
         elif not row.member and row_name_counts[row.name] > 1:
             yield replace(row, name=f"{row.name}-{row.node}")
         else:
             yield row
 
 
-def _topology(manifest: Manifest) -> tuple[Member, ...]:
+def _manifest_members(manifest: Manifest) -> tuple[Member, ...]:
     members = []
     for row in manifest.topology:
-        member_id = parse_id_text(row.id)
+        member_id = parse_etcd_id(row.id)
         if member_id is not None:
             members.append(Member(member_id, row.name, row.peer_urls, row.client_urls, row.is_learner))
     return tuple(members)
 
 
-def _match(members: Sequence[Member], inspections: Sequence[NodeLook], cluster_id: int | None) -> dict[int, NodeLook]:
+def _match_nodes(
+    members: Sequence[Member], inspections: Sequence[NodeInspection], cluster_id: int | None
+) -> dict[int, NodeInspection]:
     """Map member IDs to node inspections, trying the most reliable criterion first. Each node is used at most once."""
-    matches: dict[int, NodeLook] = {}
+    matches: dict[int, NodeInspection] = {}
     matched_nodes: set[str] = set()
     for criterion in range(5):
         for member in members:
             unmatched = (inspection for inspection in inspections if inspection.node not in matched_nodes)
             inspection = next(
-                (inspection for inspection in unmatched if _signs(member, inspection, cluster_id)[criterion]), None
+                (inspection for inspection in unmatched if _match_criteria(member, inspection, cluster_id)[criterion]),
+                None,
             )
             if member.id not in matches and inspection is not None:
                 matches[member.id] = inspection
@@ -193,7 +196,9 @@ def _match(members: Sequence[Member], inspections: Sequence[NodeLook], cluster_i
     return matches
 
 
-def _signs(member: Member, inspection: NodeLook, cluster_id: int | None) -> tuple[bool, bool, bool, bool, bool]:
+def _match_criteria(
+    member: Member, inspection: NodeInspection, cluster_id: int | None
+) -> tuple[bool, bool, bool, bool, bool]:
     """Return the result of each test for whether the member runs on this node, most reliable first.
 
     Peer URLs are compared first, because a replaced member has a new ID on the same node.
@@ -202,30 +207,34 @@ def _signs(member: Member, inspection: NodeLook, cluster_id: int | None) -> tupl
     data = inspection.data
     hosts = {urlsplit(url).hostname for url in (*member.peer_urls, *member.client_urls)}
     has_name_suffix = launch is not None and launch.server is not None
-    node_name = _OF_K3S.sub("", member.name) if has_name_suffix else member.name
+    node_name = _K3S_NAME_SUFFIX.sub("", member.name) if has_name_suffix else member.name
     return (
-        launch is not None and any(same_place(a, b) for a in launch.peer_urls for b in member.peer_urls),
+        launch is not None and any(same_host_port(a, b) for a in launch.peer_urls for b in member.peer_urls),
         launch is not None and bool(member.name) and launch.member_name == member.name,
         data is not None and data.member_id == member.id and cluster_id in (None, data.cluster_id),
         inspection.node == node_name,
-        bool(hosts & {inspection.node, *re.split(r"[@\s/\[\]]+", inspection.place)}),
+        bool(hosts & {inspection.node, *re.split(r"[@\s/\[\]]+", inspection.location)}),
     )
 
 
-def _row(member: Member | None, inspection: NodeLook | None, view: ClusterView, *, is_voter: bool) -> MemberAssessment:
+def _build_row(
+    member: Member | None, inspection: NodeInspection | None, view: ClusterView, *, is_voter: bool
+) -> MemberAssessment:
     """Build an unevaluated row for a member, or for a node that matches no member."""
     launch = inspection.launch if inspection else None
     listed_urls = member.client_urls if member else ()
     configured_urls = launch.client_urls if launch else ()
     client_urls = (*listed_urls, *configured_urls)
     if member is not None:
-        observation = next((e for e in view.answering if view.member_id(e) == member.id), None)
-        listed_failures = next((row.tried for row in view.listed if row.member.id == member.id), ())
+        observation = next((e for e in view.reachable if view.member_id(e) == member.id), None)
+        listed_failures = next((row.failed_endpoints for row in view.listed if row.member.id == member.id), ())
     else:
-        observation = next(_at(view.answering, client_urls), None)
+        observation = next(_matching_endpoints(view.reachable, client_urls), None)
         listed_failures = ()
-    foreign = next(_at(view.foreign, client_urls), None)
-    failed_endpoints = tuple({e.endpoint: e for e in (*listed_failures, *_at(view.silent, client_urls))}.values())
+    foreign = next(_matching_endpoints(view.foreign, client_urls), None)
+    failed_endpoints = tuple(
+        {e.endpoint: e for e in (*listed_failures, *_matching_endpoints(view.unreachable, client_urls))}.values()
+    )
     queried = observation or foreign or next(iter(failed_endpoints), None)
     name = (
         (member.name if member else "")
@@ -233,7 +242,7 @@ def _row(member: Member | None, inspection: NodeLook | None, view: ClusterView, 
         or (inspection.node if inspection else "")
     )
     return MemberAssessment(
-        name=name or id_text(member.id if member else 0),
+        name=name or format_etcd_id(member.id if member else 0),
         node=inspection.node if inspection else "",
         id=member.id if member else None,
         is_voter=is_voter,
@@ -241,15 +250,15 @@ def _row(member: Member | None, inspection: NodeLook | None, view: ClusterView, 
         client_urls=listed_urls or configured_urls,
         verdict=MemberVerdict.UNKNOWN,
         evidence=(),
-        node_state=inspection.node_state if inspection else NOT_ASKED,
+        node_state=inspection.node_state if inspection else NOT_PROBED,
         endpoint=queried.endpoint if queried else next(iter(client_urls), ""),
         member=member,
-        look=inspection,
-        seen=observation,
-        foreign=foreign,
-        tried=failed_endpoints,
+        inspection=inspection,
+        observation=observation,
+        foreign_observation=foreign,
+        failed_endpoints=failed_endpoints,
     )
 
 
-def _at(endpoints: Iterable[EndpointObservation], urls: Sequence[str]) -> Iterator[EndpointObservation]:
-    return (e for e in endpoints if any(same_place(e.endpoint, url) for url in urls))
+def _matching_endpoints(endpoints: Iterable[EndpointObservation], urls: Sequence[str]) -> Iterator[EndpointObservation]:
+    return (e for e in endpoints if any(same_host_port(e.endpoint, url) for url in urls))

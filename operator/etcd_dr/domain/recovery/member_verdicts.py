@@ -18,40 +18,40 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from datetime import timedelta
 
-from etcd_dr.domain.cluster import MemberStatus, id_text, quorum_size
-from etcd_dr.domain.health.faults import Noted, has_only_its_log, is_full, noted, sought_in_vain
+from etcd_dr.domain.cluster import MemberStatus, format_etcd_id, quorum_size
+from etcd_dr.domain.health.faults import FaultEvidence, fault_evidence, has_only_wal, is_disk_full, stale_peer_urls
 from etcd_dr.domain.health.log_causes import (
     Cause,
     LogFinding,
-    end_of_last_start,
+    analyze_log,
     find_cause,
     find_damage,
-    find_hints,
+    find_informational,
     find_removal,
-    read_log,
+    last_startup_error,
 )
 from etcd_dr.domain.health.log_times import lines_since
-from etcd_dr.domain.members.cluster_view import ClusterView, listed_alarms, refuses_us, waits_for_majority
-from etcd_dr.domain.members.observation import EndpointObservation, by_clock
+from etcd_dr.domain.members.cluster_view import ClusterView, is_leaderless, listed_alarms, rejects_client
+from etcd_dr.domain.members.observation import EndpointObservation, to_remote_time
 from etcd_dr.domain.nodes.etcd import DataState
-from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.recovery.assessment import Gathered, MemberAssessment, MemberVerdict, Statement
+from etcd_dr.domain.recovery.assessment import AssessmentInput, MemberAssessment, MemberVerdict, UserDeclaration
 from etcd_dr.domain.recovery.divergence import Divergence
-from etcd_dr.domain.recovery.new_cluster import member_id
-from etcd_dr.domain.recovery.setbacks import own_snapshots
-from etcd_dr.domain.snapshots.new_beginning import UNWRITTEN
-from etcd_dr.domain.snapshots.raised_revisions import Written, written_by, written_in
-from etcd_dr.domain.text import count
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.recovery.new_cluster import compute_member_id
+from etcd_dr.domain.recovery.regressions import snapshots_for_cluster
+from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION
+from etcd_dr.domain.snapshots.revision_bump import WrittenRevisions, written_range, written_ranges
+from etcd_dr.domain.text import format_count
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import AccessDenied, TlsRefused
 from etcd_dr.hints import ShellCommand, hint
 
 # The progress at which a learner can be promoted (readyPercentThreshold in server/etcdserver/server.go).
-_READY_SHARE = 0.9
+_LEARNER_READY_RATIO = 0.9
 # All pods of a new StatefulSet are assumed to start within this period.
-_FIRST_START = timedelta(minutes=10)
-_LATELY = timedelta(minutes=1)
+_INITIAL_STARTUP_PERIOD = timedelta(minutes=10)
+_RECENT_LOG_PERIOD = timedelta(minutes=1)
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,16 +62,16 @@ class ClusterEvidence:
     cluster's highest revision in any data directory or snapshot.
     """
 
-    gathered: Gathered
+    inputs: AssessmentInput
     view: ClusterView
     cluster_id: int | None
     known_ids: tuple[int, ...]
-    is_held: bool
+    has_quorum: bool
     alarms: Mapping[int, tuple[str, ...]]
     divergence: Divergence
     recorded_revision: int = 0
 
-    def has_lost_all(self, row: MemberAssessment, data: DataState) -> bool:
+    def is_wiped(self, row: MemberAssessment, data: DataState) -> bool:
         """Return whether the data directory is empty or contains only the files that etcd creates on an empty disk.
 
         A wiped member that starts with its usual flags initializes the cluster again and waits for its peers. The
@@ -81,13 +81,13 @@ class ClusterEvidence:
         - The database has no member list yet, so the data may be in the WAL.
         - The member is a learner, which normally starts without keys.
         """
-        if data.is_empty or data.is_held_open or data.cluster_id not in (None, self.cluster_id):
+        if data.is_empty or data.has_deleted_open_files or data.cluster_id not in (None, self.cluster_id):
             return data.is_empty
         if data.is_unused or data.peek is None or not row.is_voter:
             return data.is_unused
-        return data.peek.revision <= UNWRITTEN < self.recorded_revision and any(data.peek.peer_urls.values())
+        return data.peek.revision <= INITIAL_REVISION < self.recorded_revision and any(data.peek.peer_urls.values())
 
-    def ahead_of_the_quorum(self, state: NodeReport, data: DataState) -> str:
+    def detect_data_ahead_of_quorum(self, state: NodeReport, data: DataState) -> str:
         """Return evidence that the member's data is ahead of the running cluster, or an empty string.
 
         A member can be ahead of the quorum only if the cluster lost data. For example, the first kubeadm node
@@ -98,7 +98,7 @@ class ClusterEvidence:
         """
         live = [status for _, status in self.view.statuses if status.revision]
         is_stopped = state.is_running is False
-        if not self.is_held or data.peek is None or not live or not (is_stopped or self.gathered.is_observed_last):
+        if not self.has_quorum or data.peek is None or not live or not (is_stopped or self.inputs.is_observed_last):
             return ""
         revision = max(s.revision for s in live)
         term = max(s.raft_term for s in live)
@@ -114,31 +114,33 @@ class ClusterEvidence:
             f"The running cluster (revision {revision}) was restored, or was bootstrapped again with empty data"
         )
 
-    def older_than_the_quorum(self, data: DataState) -> str:
+    def detect_later_bootstrap(self, data: DataState) -> str:
         """Return evidence that the running cluster was bootstrapped after `data` was created, or an empty string.
 
         The check does not depend on revisions. A properly replaced member gets a new ID. If a member still has its
         bootstrap ID but a much newer data directory, it was restarted on an empty disk, which a StatefulSet does
         automatically.
         """
-        inputs = self.gathered
-        created_at = data.begun_at
-        if not self.is_held or created_at is None or not platform_named(inputs.platform).makes_members_anew:
+        inputs = self.inputs
+        created_at = data.created_at
+        if not self.has_quorum or created_at is None or not get_platform(inputs.platform).recreates_members:
             return ""
         snapshot_times = (
-            s.taken_at for s in own_snapshots(inputs.snapshots, [data.cluster_id or 0]) if s.taken_at > created_at
+            s.taken_at
+            for s in snapshots_for_cluster(inputs.snapshots, [data.cluster_id or 0])
+            if s.taken_at > created_at
         )
-        running_since = min([created_at + _FIRST_START, *snapshot_times])
+        running_since = min([created_at + _INITIAL_STARTUP_PERIOD, *snapshot_times])
         recreated_nodes = []
-        for inspection in inputs.looks:
+        for inspection in inputs.inspections:
             launch = inspection.launch
             other = inspection.data
-            if launch is None or other is None or other.begun_at is None or other.begun_at <= running_since:
+            if launch is None or other is None or other.created_at is None or other.created_at <= running_since:
                 continue
             token = launch.settings.get("initial-cluster-token", "etcd-cluster")
-            if other.member_id == member_id(launch.peer_urls, token):
+            if other.member_id == compute_member_id(launch.peer_urls, token):
                 recreated_nodes.append(inspection.node)
-        if len(recreated_nodes) < quorum_size(len(inputs.looks)):
+        if len(recreated_nodes) < quorum_size(len(inputs.inspections)):
             return ""
         return (
             "This member may have the only copy of the cluster's original data. "
@@ -146,9 +148,9 @@ class ClusterEvidence:
             "They may have bootstrapped an empty cluster with the same member IDs"
         )
 
-    def is_accused(self, member_id: int | None) -> bool:
+    def is_suspected_corrupt(self, member_id: int | None) -> bool:
         """Return whether the member has a CORRUPT alarm that a hash comparison has not disproved."""
-        if member_id is None or member_id in self.divergence.alike:
+        if member_id is None or member_id in self.divergence.matching:
             return False
         return "CORRUPT" in self.alarms.get(member_id, ())
 
@@ -158,22 +160,22 @@ class ClusterEvidence:
         A known ID is not enough. Members that start on empty disks return to the cluster's original ID, so the data
         with the other ID can be the newer data.
         """
-        stored_ids = self.gathered.marker_cluster_ids
-        current = max(self._current_logs(), key=lambda log: log.up_to, default=None)
+        stored_ids = self.inputs.marker_cluster_ids
+        current = max(self._current_revision_ranges(), key=lambda log: log.up_to, default=None)
         if cluster_id not in stored_ids or revision is None or current is None or current.up_to < revision:
             return False
         was_bumped_above = current.after >= revision
         return was_bumped_above or self.cluster_id in stored_ids[stored_ids.index(cluster_id) + 1 :]
 
-    def _current_logs(self) -> list[Written]:
+    def _current_revision_ranges(self) -> list[WrittenRevisions]:
         """Return the revision ranges written under the current cluster ID, using snapshots if no member has data."""
-        ranges = [written_by(status.revision, entries=status.raft_applied_index) for _, status in self.view.statuses]
-        directories = [inspection.data for inspection in self.gathered.looks if inspection.data is not None]
+        ranges = [written_range(status.revision, entries=status.raft_applied_index) for _, status in self.view.statuses]
+        directories = [inspection.data for inspection in self.inputs.inspections if inspection.data is not None]
         peeks = [data.peek for data in directories if data.cluster_id == self.cluster_id and data.peek is not None]
-        ranges += [written_by(peek.revision, entries=peek.consistent_index) for peek in peeks]
-        return ranges or list(written_in(own_snapshots(self.gathered.snapshots, [self.cluster_id or 0])))
+        ranges += [written_range(peek.revision, entries=peek.consistent_index) for peek in peeks]
+        return ranges or list(written_ranges(snapshots_for_cluster(self.inputs.snapshots, [self.cluster_id or 0])))
 
-    def of_another(self, cluster_id: int, revision: int | None, subject: str) -> str:
+    def describe_id_mismatch(self, cluster_id: int, revision: int | None, subject: str) -> str:
         """Describe a cluster ID mismatch in a sentence that starts with `subject`."""
         note = ""
         if self.predates_recovery(cluster_id, revision):
@@ -181,26 +183,26 @@ class ClusterEvidence:
         elif cluster_id in self.known_ids:
             note = " (another ID that this cluster has used, so this could be the newest data)"
         return (
-            f"{subject} etcd cluster {id_text(cluster_id)}{note}, but the expected cluster ID is "
-            f"{id_text(self.cluster_id or 0)}"
+            f"{subject} etcd cluster {format_etcd_id(cluster_id)}{note}, but the expected cluster ID is "
+            f"{format_etcd_id(self.cluster_id or 0)}"
         )
 
 
-def judge_member(row: MemberAssessment, cluster: ClusterEvidence) -> MemberAssessment:
+def evaluate_member(row: MemberAssessment, cluster: ClusterEvidence) -> MemberAssessment:
     """Return a copy of a member table row with its verdict and evidence filled in."""
-    evaluator = _Case(row, cluster)
-    if row.seen is not None and row.seen.latest_status is not None:
-        evaluator.judge_live(row.seen, row.seen.latest_status)
-    elif row.foreign is not None and row.foreign.latest_status is not None:
-        evaluator.judge_foreign(row.foreign.latest_status)
+    evaluator = _MemberEvaluator(row, cluster)
+    if row.observation is not None and row.observation.latest_status is not None:
+        evaluator.evaluate_live(row.observation, row.observation.latest_status)
+    elif row.foreign_observation is not None and row.foreign_observation.latest_status is not None:
+        evaluator.evaluate_foreign(row.foreign_observation.latest_status)
     elif row.node_state.value is not None:
-        evaluator.judge_seen(row.node_state.value)
+        evaluator.evaluate_inspected(row.node_state.value)
     else:
-        evaluator.judge_unseen()
-    return evaluator.assessment()
+        evaluator.evaluate_uninspected()
+    return evaluator.build_assessment()
 
 
-class _Case:
+class _MemberEvaluator:
     """Collects the evidence about one member and builds its assessment."""
 
     def __init__(self, row: MemberAssessment, cluster: ClusterEvidence) -> None:
@@ -210,138 +212,144 @@ class _Case:
         self._evidence: list[str] = []
         self._cause = Cause.NONE
         self._can_be_source = False
-        self._result = replace(row, is_live=row.seen is not None)
-        declarations = cluster.gathered.statements
-        self._statement = declarations.get(row.name) or declarations.get(row.node)
-        self._refuses_us = any(e.status.failure is not None and e.status.failure.is_refusal for e in row.tried)
+        self._result = replace(row, is_live=row.observation is not None)
+        declarations = cluster.inputs.declarations
+        self._declaration = declarations.get(row.name) or declarations.get(row.node)
+        self._rejects_client = any(
+            e.status.failure is not None and e.status.failure.is_refusal for e in row.failed_endpoints
+        )
 
-    def assessment(self) -> MemberAssessment:
+    def build_assessment(self) -> MemberAssessment:
         row = self._row
         state = self._row.node_state.value
-        status = self._row.seen.latest_status if self._row.seen else None
+        status = self._row.observation.latest_status if self._row.observation else None
         if state is not None and state.etcd is not None and state.etcd.forces_new_cluster:
             # This cause overrides any other, because the member's next start would remove all other members.
-            self._note(noted(Cause.FORCES_NEW_CLUSTER, place=state.etcd.forces_new_cluster))
+            self._record_fault(fault_evidence(Cause.FORCES_NEW_CLUSTER, place=state.etcd.forces_new_cluster))
         member_id = status.member_id if status and not row.member else row.id
         return replace(
             self._result,
             id=member_id,
             verdict=self._verdict,
             evidence=tuple(self._evidence),
-            statement=self._statement,
+            declaration=self._declaration,
             cause=self._cause,
             can_be_source=self._can_be_source,
             is_leader=bool(status and status.is_leader),
-            refuses_us=row.seen is None and any(map(refuses_us, row.tried)),
+            rejects_client=row.observation is None and any(map(rejects_client, row.failed_endpoints)),
             version=(status.version if status else None) or (state.etcd_version if state else None),
             alarms=self._cluster.alarms.get(member_id, ()) if member_id is not None else (),
         )
 
-    def judge_live(self, seen: EndpointObservation, status: MemberStatus) -> None:
+    def evaluate_live(self, observation: EndpointObservation, status: MemberStatus) -> None:
         self._read_status(status)
         revision = f"revision {status.revision}, " if status.revision else ""
         self._evidence.append(
-            f"the member is responding at {seen.endpoint} ({revision}term {status.raft_term}, applied index "
+            f"the member is responding at {observation.endpoint} ({revision}term {status.raft_term}, applied index "
             f"{status.raft_applied_index})"
         )
-        self._contradict(Statement.LOST, "it is responding")
+        self._record_contradiction(UserDeclaration.LOST, "it is responding")
         if status.is_learner:
             self._verdict = MemberVerdict.LEARNER
             self._evidence.append("the member is a learner and does not vote")
             highest_index = max((s.raft_index for _, s in self._cluster.view.statuses if not s.is_learner), default=0)
-            if highest_index and status.raft_applied_index < _READY_SHARE * highest_index:
-                self._note(noted(Cause.LEARNER_BEHIND, share=status.raft_applied_index / highest_index))
+            if highest_index and status.raft_applied_index < _LEARNER_READY_RATIO * highest_index:
+                self._record_fault(
+                    fault_evidence(Cause.LEARNER_BEHIND, share=status.raft_applied_index / highest_index)
+                )
         else:
-            self._verdict = MemberVerdict.HEALTHY if self._takes_part(seen, status) else MemberVerdict.ANSWERS
+            self._verdict = MemberVerdict.HEALTHY if self._is_in_quorum(observation, status) else MemberVerdict.ANSWERS
             self._evidence.append(
                 f"the member's leader is {self._cluster.view.label(status.leader_id)}"
                 if status.leader_id
                 else "the member has no leader"
             )
         self._can_be_source = True
-        self._doubt(status)
-        self._note(_deleted_files(self._row.node_state.value))
+        self._check_data_and_alarms(status)
+        self._record_fault(_find_deleted_files(self._row.node_state.value))
         if not self._cause:
-            self._note(self._changed_address())
-        self._note_certificates(seen)
+            self._record_fault(self._find_address_change())
+        self._check_certificates(observation)
 
-    def _takes_part(self, observation: EndpointObservation, status: MemberStatus) -> bool:
+    def _is_in_quorum(self, observation: EndpointObservation, status: MemberStatus) -> bool:
         read = observation.quorum_read
         has_failed = read.failure is not None and read.failure_code not in (AccessDenied.code, "etcd")
-        return self._cluster.is_held and bool(status.leader_id) and not has_failed
+        return self._cluster.has_quorum and bool(status.leader_id) and not has_failed
 
-    def _doubt(self, status: MemberStatus) -> None:
+    def _check_data_and_alarms(self, status: MemberStatus) -> None:
         """Check a live member for diverged data and alarms.
 
         A CORRUPT alarm is trusted unless the member's hash matches the majority's.
         """
         kinds = self._cluster.alarms.get(status.member_id, ())
         divergence = self._cluster.divergence
-        differs = status.member_id in divergence.odd or divergence.dispute
+        differs = status.member_id in divergence.outliers or divergence.conflict
         data = self._row.data
-        if differs and data is not None and (rebootstrap_evidence := self._cluster.older_than_the_quorum(data)):
+        if differs and data is not None and (rebootstrap_evidence := self._cluster.detect_later_bootstrap(data)):
             # After the new cluster's Raft log catches up, this member applies its entries on top of the old data.
-            self._result = replace(self._result, is_outlived=True)
-            self._foreign(f"the member's data differs from the rest of the cluster. {rebootstrap_evidence}")
-        elif status.member_id in divergence.odd:
-            self._damaged(divergence.odd[status.member_id])
-        elif "CORRUPT" in kinds and status.member_id in divergence.alike:
-            self._note(noted(Cause.FALSE_CORRUPT))
+            self._result = replace(self._result, predates_rebootstrap=True)
+            self._mark_foreign(f"the member's data differs from the rest of the cluster. {rebootstrap_evidence}")
+        elif status.member_id in divergence.outliers:
+            self._mark_damaged(divergence.outliers[status.member_id])
+        elif "CORRUPT" in kinds and status.member_id in divergence.matching:
+            self._record_fault(fault_evidence(Cause.FALSE_CORRUPT))
         elif "CORRUPT" in kinds:
-            self._damaged(
+            self._mark_damaged(
                 "the member has a CORRUPT alarm. Its data is treated as corrupt, because it could not be verified "
                 "against the hashes of the other members"
             )
         if "NOSPACE" in kinds:
-            self._note(noted(Cause.NO_SPACE))
+            self._record_fault(fault_evidence(Cause.NO_SPACE))
 
     def _read_status(self, status: MemberStatus) -> None:
         self._result = replace(
             self._result,
-            history=status.cluster_id,
+            data_cluster_id=status.cluster_id,
             revision=status.revision or None,  # Revisions start at 1. Talos does not report the revision.
             raft_term=status.raft_term,
             applied_index=status.raft_applied_index,
             database_bytes=status.db_size_bytes,
         )
 
-    def judge_foreign(self, status: MemberStatus) -> None:
-        self._contradict(Statement.INTACT, f"it responds as a member of etcd cluster {id_text(status.cluster_id)}")
+    def evaluate_foreign(self, status: MemberStatus) -> None:
+        self._record_contradiction(
+            UserDeclaration.INTACT, f"it responds as a member of etcd cluster {format_etcd_id(status.cluster_id)}"
+        )
         self._read_status(status)
         is_rebootstrapped = status.cluster_id == self._cluster.cluster_id
-        self._result = replace(self._result, is_live=True, began_anew=is_rebootstrapped)
+        self._result = replace(self._result, is_live=True, is_rebootstrapped=is_rebootstrapped)
         if is_rebootstrapped:
-            self._foreign(
+            self._mark_foreign(
                 f"the member is running as a separate cluster at revision {status.revision}. The cluster ID is the "
                 "same, but its member list contains none of the other members. The member was either bootstrapped "
                 "again with empty data or started with --force-new-cluster"
             )
         else:
-            self._of_another_cluster(status.cluster_id, "the member belongs to")
+            self._mark_id_mismatch(status.cluster_id, "the member belongs to")
 
-    def _of_another_cluster(self, cluster_id: int, subject: str) -> None:
+    def _mark_id_mismatch(self, cluster_id: int, subject: str) -> None:
         revision = self._result.revision
         self._result = replace(self._result, predates_recovery=self._cluster.predates_recovery(cluster_id, revision))
-        self._foreign(self._cluster.of_another(cluster_id, revision, subject))
+        self._mark_foreign(self._cluster.describe_id_mismatch(cluster_id, revision, subject))
 
-    def judge_seen(self, state: NodeReport) -> None:
-        self._note_silence()
+    def evaluate_inspected(self, state: NodeReport) -> None:
+        self._record_failed_requests()
         data = state.data
         findings = self._read_log(state)
         member = self._row.member
         if data is None:
             reason = f": {state.problem}" if state.problem else ""
             self._evidence.append(f"node {state.name} is reachable, but its data directory cannot be inspected{reason}")
-            self._judge_by_statement()
-        elif data.lives_in_process:
+            self._apply_declaration()
+        elif data.is_lost_on_exit:
             # The files were deleted, so the unresponsive process may have the last copy of the data open.
-            self._read_numbers(data)
-            self._damaged(f"{state.name}: etcd is running but not responding")
-            self._judge_database(data, is_spoilt=False)
-            self._note(_deleted_files(state))
-            self._contradict(Statement.INTACT, f"its files were deleted from {data.directory}")
-        elif not self._cluster.has_lost_all(self._row, data):
-            self._with_data(state, data, findings)
+            self._read_database_state(data)
+            self._mark_damaged(f"{state.name}: etcd is running but not responding")
+            self._evaluate_database(data, is_corrupt=False)
+            self._record_fault(_find_deleted_files(state))
+            self._record_contradiction(UserDeclaration.INTACT, f"its files were deleted from {data.directory}")
+        elif not self._cluster.is_wiped(self._row, data):
+            self._evaluate_data(state, data, findings)
         elif self._row.is_voter and member and not member.name:
             self._verdict = MemberVerdict.NEVER_STARTED
             self._evidence.append(
@@ -349,19 +357,19 @@ class _Case:
                 "member already counts toward quorum"
             )
         else:
-            self._wiped(state, data)
+            self._mark_wiped(state, data)
         if self._verdict is MemberVerdict.DOWN:
-            self._note_cause(state, findings)
+            self._record_failure_cause(state, findings)
 
     def _read_log(self, state: NodeReport) -> tuple[LogFinding, ...]:
         """Return the findings in the etcd log that are still current according to the log and the live alarms."""
-        read_at = by_clock(state.clock, self._cluster.gathered.at)
-        findings = read_log(state.log_tail, read_at=read_at, runs=state.is_running is True)
+        read_at = to_remote_time(state.clock, self._cluster.inputs.at)
+        findings = analyze_log(state.log_tail, read_at=read_at, is_running=state.is_running is True)
         alarms = listed_alarms(self._cluster.view)
         is_nospace_cleared = alarms is not None and all(alarm.kind != "NOSPACE" for alarm in alarms)
         return tuple(finding for finding in findings if not (is_nospace_cleared and finding.cause is Cause.NO_SPACE))
 
-    def _wiped(self, state: NodeReport, data: DataState) -> None:
+    def _mark_wiped(self, state: NodeReport, data: DataState) -> None:
         self._verdict = MemberVerdict.WIPED
         revision = self._cluster.recorded_revision
         description = f"{data.directory} {'is empty' if data.exists else 'does not exist'}"
@@ -376,43 +384,43 @@ class _Case:
             explanation = "If a PVC is deleted, the StatefulSet recreates it empty."
         if state.talos is not None:
             explanation = f"The state of the etcd service is {state.talos.etcd.state or 'unknown'}."
-        if moved := data.moved_by_people:
+        if moved := data.moved_manually:
             explanation = f"Member data was found in {', '.join(moved)}."
         self._evidence.append(hint(f"{state.name}: {description}", explanation))
-        self._contradict(Statement.INTACT, description)
+        self._record_contradiction(UserDeclaration.INTACT, description)
 
-    def _with_data(self, state: NodeReport, data: DataState, findings: Sequence[LogFinding]) -> None:
-        self._read_numbers(data)
-        self._result = replace(self._result, history=data.cluster_id)
+    def _evaluate_data(self, state: NodeReport, data: DataState, findings: Sequence[LogFinding]) -> None:
+        self._read_database_state(data)
+        self._result = replace(self._result, data_cluster_id=data.cluster_id)
         cluster = self._cluster
         location = f"{state.name}: {data.directory}"
         damage = find_damage(findings)
         if None not in (data.cluster_id, cluster.cluster_id) and data.cluster_id != cluster.cluster_id:
-            self._of_another_cluster(data.cluster_id or 0, f"{location} belongs to")
-        elif ahead_evidence := cluster.ahead_of_the_quorum(state, data):
-            self._foreign(ahead_evidence)
-        elif rebootstrap_evidence := cluster.older_than_the_quorum(data):
-            self._result = replace(self._result, is_outlived=True)
-            self._foreign(f"{location} predates the data of the running cluster. {rebootstrap_evidence}")
-        elif membership_problem := self._why_not_a_member(data, findings):
-            self._damaged(membership_problem)
-        elif damage is None and not cluster.is_held and has_only_its_log(data):
+            self._mark_id_mismatch(data.cluster_id or 0, f"{location} belongs to")
+        elif ahead_evidence := cluster.detect_data_ahead_of_quorum(state, data):
+            self._mark_foreign(ahead_evidence)
+        elif rebootstrap_evidence := cluster.detect_later_bootstrap(data):
+            self._result = replace(self._result, predates_rebootstrap=True)
+            self._mark_foreign(f"{location} predates the data of the running cluster. {rebootstrap_evidence}")
+        elif membership_problem := self._find_membership_problem(data, findings):
+            self._mark_damaged(membership_problem)
+        elif damage is None and not cluster.has_quorum and has_only_wal(data):
             self._verdict = MemberVerdict.DOWN
             self._evidence.append(
                 f"{location} has a WAL but no database. At startup, etcd tries to recreate the database from the WAL"
             )
         elif data.damage or not data.has_wal:
-            self._damaged(f"{location}: {data.damage or 'the WAL is missing'}")
+            self._mark_damaged(f"{location}: {data.damage or 'the WAL is missing'}")
         elif damage is not None:
-            self._damaged(_said(damage))
+            self._mark_damaged(_format_log_finding(damage))
         else:
-            self._down(state, data)
+            self._mark_down(state, data)
         if self._verdict is MemberVerdict.DAMAGED:
-            self._judge_database(data, is_spoilt=damage is not None and damage.spoils_database)
-        if not self._verdict.is_lost_for_good:
-            self._contradict(Statement.LOST, f"its data exists in {data.directory}")
+            self._evaluate_database(data, is_corrupt=damage is not None and damage.is_database_damage)
+        if not self._verdict.is_permanently_lost:
+            self._record_contradiction(UserDeclaration.LOST, f"its data exists in {data.directory}")
 
-    def _why_not_a_member(self, data: DataState, findings: Sequence[LogFinding]) -> str:
+    def _find_membership_problem(self, data: DataState, findings: Sequence[LogFinding]) -> str:
         """Return evidence that the data belongs to a removed or different member, or an empty string.
 
         The member list in a snapshot manifest is not used, because it may be older than the data.
@@ -423,15 +431,15 @@ class _Case:
             return f"the member was removed from the cluster: {removal.line}"
         if live is None or data.member_id in (None, self._row.id):
             return ""
-        ownership = f"the data directory belongs to member {id_text(data.member_id or 0)}"
+        ownership = f"the data directory belongs to member {format_etcd_id(data.member_id or 0)}"
         listed = live.by_id(data.member_id or 0)
         if listed is None:
             return f"{ownership}, which was removed from the cluster"
         return f"{ownership} ({listed.label}). The directory is a copy of that member's data"
 
-    def _judge_database(self, data: DataState, *, is_spoilt: bool) -> None:
+    def _evaluate_database(self, data: DataState, *, is_corrupt: bool) -> None:
         """Mark a damaged member as a possible rebuild source if its database is intact."""
-        if data.peek is not None and not is_spoilt and not self._cluster.is_accused(self._row.id):
+        if data.peek is not None and not is_corrupt and not self._cluster.is_suspected_corrupt(self._row.id):
             self._can_be_source = True
             revision = data.peek.revision
             readable = (
@@ -439,21 +447,21 @@ class _Case:
             )
             self._evidence.insert(-1, readable)
 
-    def _down(self, state: NodeReport, data: DataState) -> None:
+    def _mark_down(self, state: NodeReport, data: DataState) -> None:
         self._verdict = MemberVerdict.DOWN
         self._can_be_source = data.peek is not None
-        running = "is running" if self._refuses_us else "is running but not responding"
-        if any(waits_for_majority(endpoint) for endpoint in self._row.tried):
+        running = "is running" if self._rejects_client else "is running but not responding"
+        if any(is_leaderless(endpoint) for endpoint in self._row.failed_endpoints):
             running = "is running and waiting for quorum"
         process_states = {True: running, False: "is not running", None: "may or may not be running"}
         process = f"etcd {process_states[state.is_running]}"
         up_to = f" up to revision {data.peek.revision}" if data.peek else ""
         self._evidence.append(f"{state.name}: {process}. The member's data{up_to} is in {data.directory}")
-        if self._cluster.is_accused(self._row.id):
-            self._damaged("the member has a CORRUPT alarm")
+        if self._cluster.is_suspected_corrupt(self._row.id):
+            self._mark_damaged("the member has a CORRUPT alarm")
 
-    def _read_numbers(self, data: DataState) -> None:
-        database_bytes = data.held_bytes if data.lives_in_process else data.database_bytes
+    def _read_database_state(self, data: DataState) -> None:
+        database_bytes = data.deleted_database_bytes if data.is_lost_on_exit else data.database_bytes
         self._result = replace(self._result, database_bytes=database_bytes)
         if data.peek is not None:
             self._result = replace(
@@ -463,46 +471,48 @@ class _Case:
                 applied_index=data.peek.consistent_index,
             )
 
-    def _note_cause(self, state: NodeReport, findings: Sequence[LogFinding]) -> None:
-        self._evidence += map(_said, find_hints(findings)[:1])
-        self._note(self._what_keeps_down(state, findings))
-        for endpoint in self._row.tried:
-            self._note_certificates(endpoint)
-        if not self._cause and self._cluster.is_held and state.is_running is True:
-            self._note(_refused_by_others(self._row, self._cluster.gathered))
+    def _record_failure_cause(self, state: NodeReport, findings: Sequence[LogFinding]) -> None:
+        self._evidence += map(_format_log_finding, find_informational(findings)[:1])
+        self._record_fault(self._find_failure_cause(state, findings))
+        for endpoint in self._row.failed_endpoints:
+            self._check_certificates(endpoint)
+        if not self._cause and self._cluster.has_quorum and state.is_running is True:
+            self._record_fault(_find_peer_rejection(self._row, self._cluster.inputs))
 
-    def _what_keeps_down(self, state: NodeReport, findings: Sequence[LogFinding]) -> Noted | None:
+    def _find_failure_cause(self, state: NodeReport, findings: Sequence[LogFinding]) -> FaultEvidence | None:
         """Return the reason why a member with intact data is down, or None if it is unknown.
 
         The etcd log takes precedence over the state of the node. A failed startup is reported even if its error is not
         recognized, because the next startup would fail in the same way.
         """
         if (finding := find_cause(findings)) is not None:
-            return Noted(_said(finding), finding.cause)
-        if line := end_of_last_start(state.log_tail):
-            return Noted(f"etcd exited during its last startup: {line}", Cause.MANIFEST_WRONG)
+            return FaultEvidence(_format_log_finding(finding), finding.cause)
+        if line := last_startup_error(state.log_tail):
+            return FaultEvidence(f"etcd exited during its last startup: {line}", Cause.MANIFEST_WRONG)
         disk = state.disk
-        if disk is not None and is_full(free_bytes=disk.free_bytes, free_inodes=disk.free_inodes):
-            free = "no inodes" if disk.free_inodes == 0 else count(disk.free_bytes or 0, "byte")
-            return noted(Cause.DISK_FULL, node=state.name, free=free)
-        return noted(Cause.MANIFEST_WRONG, node=state.name) if state.etcd is None else self._changed_address()
+        if disk is not None and is_disk_full(free_bytes=disk.free_bytes, free_inodes=disk.free_inodes):
+            free = "no inodes" if disk.free_inodes == 0 else format_count(disk.free_bytes or 0, "byte")
+            return fault_evidence(Cause.DISK_FULL, node=state.name, free=free)
+        return (
+            fault_evidence(Cause.MANIFEST_WRONG, node=state.name) if state.etcd is None else self._find_address_change()
+        )
 
-    def judge_unseen(self) -> None:
-        self._note_silence()
-        inspection = self._row.look
+    def evaluate_uninspected(self) -> None:
+        self._record_failed_requests()
+        inspection = self._row.inspection
         member = self._row.member
         if inspection is None:
             self._evidence.append("the member does not match any configured node")
         elif inspection.node_state.failure is not None:
             self._evidence.append(
-                f"cannot inspect node {inspection.node} ({inspection.place}): {inspection.node_state.failure.message}"
+                f"cannot inspect node {inspection.node} ({inspection.location}): {inspection.node_state.failure.message}"
             )
         else:
-            self._evidence.append(f"node {inspection.node} ({inspection.place}) was not inspected")
+            self._evidence.append(f"node {inspection.node} ({inspection.location}) was not inspected")
         # In etcd's member list, only members that have never started lack a name. Talos may also omit names for a while
         # after a reboot.
         is_etcd_list = (
-            bool(self._cluster.view.members) and not platform_named(self._cluster.gathered.platform).has_machine_api
+            bool(self._cluster.view.members) and not get_platform(self._cluster.inputs.platform).has_machine_api
         )
         if inspection is None and member and not member.name and is_etcd_list:
             self._verdict = MemberVerdict.NEVER_STARTED
@@ -510,45 +520,45 @@ class _Case:
                 "the member was added to the cluster but never started. It already counts toward quorum. The other "
                 f"members expect it at {', '.join(member.peer_urls)}"
             )
-            self._contradict(Statement.INTACT, "it never had any data")
-        if self._verdict is MemberVerdict.UNKNOWN or self._statement is Statement.LOST:
-            self._judge_by_statement()
-        for endpoint in self._row.tried:
-            self._note_certificates(endpoint)
+            self._record_contradiction(UserDeclaration.INTACT, "it never had any data")
+        if self._verdict is MemberVerdict.UNKNOWN or self._declaration is UserDeclaration.LOST:
+            self._apply_declaration()
+        for endpoint in self._row.failed_endpoints:
+            self._check_certificates(endpoint)
 
-    def _judge_by_statement(self) -> None:
-        if self._statement is Statement.LOST:
+    def _apply_declaration(self) -> None:
+        if self._declaration is UserDeclaration.LOST:
             self._verdict = MemberVerdict.SAID_LOST
             self._evidence.append("the member was declared permanently lost (--lost)")
-        elif self._statement is Statement.INTACT:
+        elif self._declaration is UserDeclaration.INTACT:
             self._verdict = MemberVerdict.SAID_INTACT
             self._evidence.append("the member's data was declared intact (--intact)")
 
-    def _note_silence(self) -> None:
-        problem = "cannot query the member" if self._refuses_us else "the member is not responding"
-        failures = [(e.endpoint, e.status.failure) for e in self._row.tried if e.status.failure is not None]
+    def _record_failed_requests(self) -> None:
+        problem = "cannot query the member" if self._rejects_client else "the member is not responding"
+        failures = [(e.endpoint, e.status.failure) for e in self._row.failed_endpoints if e.status.failure is not None]
         self._evidence += [f"{problem} at {endpoint}: {failure.message}" for endpoint, failure in failures]
 
-    def _damaged(self, reason: str, *, verdict: MemberVerdict = MemberVerdict.DAMAGED) -> None:
+    def _mark_damaged(self, reason: str, *, verdict: MemberVerdict = MemberVerdict.DAMAGED) -> None:
         self._verdict = verdict
         self._can_be_source = False
         self._evidence.append(reason)
 
-    def _foreign(self, reason: str) -> None:
-        self._damaged(reason, verdict=MemberVerdict.FOREIGN)
+    def _mark_foreign(self, reason: str) -> None:
+        self._mark_damaged(reason, verdict=MemberVerdict.FOREIGN)
 
-    def _contradict(self, declaration: Statement, fact: str) -> None:
-        if self._statement is declaration:
+    def _record_contradiction(self, declaration: UserDeclaration, fact: str) -> None:
+        if self._declaration is declaration:
             contradiction = f"the member was declared {declaration.value}, but {fact}"
             self._result = replace(self._result, contradiction=contradiction)
 
-    def _note(self, fault: Noted | None) -> None:
+    def _record_fault(self, fault: FaultEvidence | None) -> None:
         if fault is not None:
             self._cause = fault.cause or self._cause
             self._evidence.append(fault.evidence)
 
-    def _note_certificates(self, endpoint: EndpointObservation) -> None:
-        fault = self._expired_certificate(endpoint) or _refused_connection(self._row.node_state.value, endpoint)
+    def _check_certificates(self, endpoint: EndpointObservation) -> None:
+        fault = self._find_expired_certificate(endpoint) or _find_tls_failure(self._row.node_state.value, endpoint)
         if fault is None:
             return
         if not self._cause or self._cause is Cause.MANIFEST_WRONG:
@@ -556,28 +566,28 @@ class _Case:
         if fault.evidence not in self._evidence:
             self._evidence.append(fault.evidence)
 
-    def _expired_certificate(self, endpoint: EndpointObservation) -> Noted | None:
+    def _find_expired_certificate(self, endpoint: EndpointObservation) -> FaultEvidence | None:
         """Return evidence that the member's server or peer certificate has expired, or None."""
-        inputs = self._cluster.gathered
+        inputs = self._cluster.inputs
         failure = endpoint.status.failure
         peers = [p for p in inputs.observation.peer_certificates if p.member_id == self._row.id]
         certificates = [endpoint.http.certificate.value, *(p.certificate.value for p in peers)]
         expired = next((c for c in certificates if c is not None and c.not_after <= inputs.at), None)
         if expired is not None:
-            expired_at = exact_time_document(expired.not_after)
-            return noted(Cause.CERTIFICATE_EXPIRED, source=expired.source, ended_at=expired_at)
+            expired_at = format_rfc3339_exact(expired.not_after)
+            return fault_evidence(Cause.CERTIFICATE_EXPIRED, source=expired.source, ended_at=expired_at)
         if failure is not None and failure.code == TlsRefused.code and failure.is_certificate_expired:
-            return Noted(failure.message, Cause.CERTIFICATE_EXPIRED)
+            return FaultEvidence(failure.message, Cause.CERTIFICATE_EXPIRED)
         return None
 
-    def _changed_address(self) -> Noted | None:
+    def _find_address_change(self) -> FaultEvidence | None:
         """Return evidence that the other members have an outdated peer URL for this member, or None."""
         row = self._row
         state = self._row.node_state.value
         if state is None or state.etcd is None:
             return None
         listed_urls = row.member.peer_urls if self._cluster.view.members is not None and row.member else None
-        stale_urls = sought_in_vain(state.etcd, state.data, listed=listed_urls, addresses=state.addresses)
+        stale_urls = stale_peer_urls(state.etcd, state.data, listed=listed_urls, addresses=state.addresses)
         if not stale_urls:
             return None
         current_urls = ",".join(state.etcd.peer_urls)
@@ -586,26 +596,26 @@ class _Case:
             "could then never be promoted"
         )
         if row.is_voter:
-            member = id_text(row.id) if row.id is not None else "ID"
+            member = format_etcd_id(row.id) if row.id is not None else "ID"
             remedy = hint(
                 "update the member list:", ShellCommand(f"etcdctl member update {member} --peer-urls={current_urls}")
             )
-        return noted(
+        return fault_evidence(
             Cause.ADDRESS_CHANGED, node=state.name, known=",".join(stale_urls), own=current_urls, way_out=remedy
         )
 
 
-def _said(finding: LogFinding) -> str:
+def _format_log_finding(finding: LogFinding) -> str:
     return f"the etcd log reports that {finding.meaning}: {finding.line}"
 
 
-def _deleted_files(state: NodeReport | None) -> Noted | None:
+def _find_deleted_files(state: NodeReport | None) -> FaultEvidence | None:
     """Return evidence that a running member's files were deleted or its data directory is empty, or None."""
     data = state.data if state else None
-    if state is None or data is None or data.is_whole:
+    if state is None or data is None or data.is_complete:
         return None
-    if not data.is_held_open:
-        empty = Noted(
+    if not data.has_deleted_open_files:
+        empty = FaultEvidence(
             f"etcd is running, but {data.directory} is empty. Do not stop etcd until you have located its data"
         )
         return empty if data.is_empty else None
@@ -617,23 +627,25 @@ def _deleted_files(state: NodeReport | None) -> Noted | None:
     else:
         deleted = "the database was"
     probe_seconds = state.etcd.liveness_seconds if state.etcd else None
-    return noted(
+    return fault_evidence(
         Cause.FILES_GONE,
         lost=deleted,
         directory=data.directory,
-        soon=". Because the data directory itself was deleted, etcd will exit within 30 s" if data.ends_soon else "",
+        soon=". Because the data directory itself was deleted, etcd will exit within 30 s"
+        if data.will_exit_soon
+        else "",
         probe=f" (after its liveness probe has failed for {probe_seconds} s)" if probe_seconds else "",
     )
 
 
-def _refused_connection(state: NodeReport | None, endpoint: EndpointObservation) -> Noted | None:
+def _find_tls_failure(state: NodeReport | None, endpoint: EndpointObservation) -> FaultEvidence | None:
     """Return evidence that the TLS handshake with a running member failed, or None. A restart would not fix this."""
     failure = endpoint.status.failure
     if failure is None or failure.code != TlsRefused.code:
         return None
     if state is not None and state.is_running is False:
         return None
-    return Noted(
+    return FaultEvidence(
         hint(
             f"etcd is running, but the TLS handshake failed: {failure.message}",
             "Fix the TLS settings on the member's node. If they are correct, fix the TLS settings on this machine.",
@@ -643,7 +655,7 @@ def _refused_connection(state: NodeReport | None, endpoint: EndpointObservation)
     )
 
 
-def _refused_by_others(row: MemberAssessment, inputs: Gathered) -> Noted | None:
+def _find_peer_rejection(row: MemberAssessment, inputs: AssessmentInput) -> FaultEvidence | None:
     """Search the other members' logs for the reason why they reject this member's peer certificate.
 
     The rejected member does not receive the reason. Its peers log it with the member ID every five seconds
@@ -651,18 +663,19 @@ def _refused_by_others(row: MemberAssessment, inputs: Gathered) -> Noted | None:
     """
     if row.id is None:
         return None
-    for inspection in inputs.looks:
+    for inspection in inputs.inspections:
         state = inspection.node_state.value
-        if state is None or inspection is row.look:
+        if state is None or inspection is row.inspection:
             continue
-        read_at = by_clock(state.clock, inputs.at)
+        read_at = to_remote_time(state.clock, inputs.at)
         certificate_errors = [
             line
-            for line in lines_since(state.log_tail, read_at - _LATELY, read_at=read_at)
-            if "x509: " in line and f'"{id_text(row.id)}"' in line
+            for line in lines_since(state.log_tail, read_at - _RECENT_LOG_PERIOD, read_at=read_at)
+            if "x509: " in line and f'"{format_etcd_id(row.id)}"' in line
         ]
-        if (finding := find_cause(read_log(certificate_errors))) is not None:
-            return Noted(
-                f"{inspection.node} rejects connections from this member. On that node, {_said(finding)}", finding.cause
+        if (finding := find_cause(analyze_log(certificate_errors))) is not None:
+            return FaultEvidence(
+                f"{inspection.node} rejects connections from this member. On that node, {_format_log_finding(finding)}",
+                finding.cause,
             )
     return None

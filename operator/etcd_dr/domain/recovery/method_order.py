@@ -12,56 +12,56 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable
 
-from etcd_dr.domain.recovery.candidate import Candidate, Way
-from etcd_dr.domain.recovery.new_cluster_options import Situation
-from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
+from etcd_dr.domain.snapshots.revision_bump import revision_of
 
 
-def sort_methods(candidates: Iterable[Candidate], situation: Situation) -> tuple[Candidate, ...]:
+def sort_candidates(candidates: Iterable[Candidate], situation: RecoverySituation) -> tuple[Candidate, ...]:
     """Return the candidates in display order. The sort is stable."""
 
     def rank(candidate: Candidate) -> tuple[float, ...]:
         group = (
             not candidate.is_possible,
             not candidate.is_recommended,
-            candidate.way is not Way.RESERVE,
+            candidate.way is not RecoveryMethod.RESERVE,
             not candidate.keeps_data,
         )
         if not candidate.is_possible or candidate.keeps_data:
             return group
-        return (*group, _uses_emptied_data(candidate, situation), -_kept_revision(candidate, situation))
+        return (*group, _uses_emptied_data(candidate, situation), -_preserved_revision(candidate, situation))
 
     return tuple(sorted(candidates, key=rank))
 
 
-def _uses_emptied_data(candidate: Candidate, situation: Situation) -> bool:
+def _uses_emptied_data(candidate: Candidate, situation: RecoverySituation) -> bool:
     assessment = situation.assessment
-    if candidate.way is Way.RESTORE:
+    if candidate.way is RecoveryMethod.RESTORE:
         return any(
-            situation.is_of_emptied_cluster(snapshot)
+            situation.is_from_rebootstrapped_cluster(snapshot)
             for snapshot in situation.snapshots
             if str(snapshot.id) == candidate.target
         )
-    if candidate.way is Way.REBUILD:
+    if candidate.way is RecoveryMethod.REBUILD:
         source = assessment.member(candidate.target)
-        if source in assessment.rivals:
-            return source.began_anew
-        if assessment.setback is not None and source.name in assessment.setback.survivors:
+        if source in assessment.foreign_members:
+            return source.is_rebootstrapped
+        if assessment.regression is not None and source.name in assessment.regression.survivors:
             return False
-    return assessment.setback is not None or any(member.is_outlived for member in assessment.members)
+    return assessment.regression is not None or any(member.predates_rebootstrap for member in assessment.members)
 
 
-def _kept_revision(candidate: Candidate, situation: Situation) -> float:
+def _preserved_revision(candidate: Candidate, situation: RecoverySituation) -> float:
     """Return the revision of the data that the candidate preserves.
 
     An unknown member revision is treated as infinite, because that member may have the newest data.
     """
     if candidate.moment is not None:
         return candidate.moment.revision
-    if candidate.way is Way.RESTORE:
+    if candidate.way is RecoveryMethod.RESTORE:
         return next(
             (revision_of(snapshot) for snapshot in situation.snapshots if str(snapshot.id) == candidate.target), 0
         )
-    if candidate.way is Way.REBUILD:
+    if candidate.way is RecoveryMethod.REBUILD:
         return situation.assessment.member(candidate.target).revision or math.inf
-    return situation.assessment.lowest_live_revision or math.inf
+    return situation.assessment.min_expected_revision or math.inf

@@ -21,37 +21,43 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.cluster import id_text, outgrows_default_quota
+from etcd_dr.domain.cluster import format_etcd_id, outgrows_default_quota
 from etcd_dr.domain.health.report import quota_bytes
 from etcd_dr.domain.members.observation import Observation
-from etcd_dr.domain.nodes.disk_space import WAL_BYTES, built_bytes
-from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.nodes.disk_space import WAL_BYTES, restored_size_bytes
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.recovery.candidate import NO_TERMS, NOTHING_LOST, LogMoment, LostFiles, Terms
-from etcd_dr.domain.recovery.estimates import megabytes
-from etcd_dr.domain.recovery.histories import rivals
+from etcd_dr.domain.recovery.candidate import (
+    NO_MISSING_COMPANIONS,
+    NO_PRECONDITIONS,
+    LogRestorePoint,
+    MissingCompanions,
+    Preconditions,
+)
+from etcd_dr.domain.recovery.estimates import format_size_estimate
+from etcd_dr.domain.recovery.histories import diverged_members
 from etcd_dr.domain.recovery.plan import (
-    KUBELET_LOGIN,
-    RENEW_KUBELET,
+    KUBELET_KUBECONFIG,
+    RENEW_KUBELET_HINT,
     ExpectedCluster,
     ExpectedMember,
     NewMember,
     SourceChoice,
-    api_nodes,
+    api_server_nodes,
 )
 from etcd_dr.domain.recovery.problems import combine_problems
-from etcd_dr.domain.recovery.step_list import WHY_NO_PAUSE, StepList
-from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP
-from etcd_dr.domain.text import moment
+from etcd_dr.domain.recovery.step_list import KUBELET_BACKOFF_REASON, StepList
+from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
+from etcd_dr.domain.text import format_timestamp
 from etcd_dr.hints import ShellCommand, hint
 
-WHY_FIRST_SNAPSHOT = "this snapshot is the first restore point of the recovered cluster"
+FIRST_SNAPSHOT_REASON = "this snapshot is the first restore point of the recovered cluster"
 _UPDATE_PASSWORD = ", then update the etcd user's password in the downloaded data"  # noqa: S105 - a step title
 _GIB = 1 << 30
 _COPIED_WAL_BYTES = 2 * WAL_BYTES  # A member retains several WAL files and preallocates the last one.
-_LEAST_DEADLINE_SECONDS = 180.0
-_MOST_KEYS_PER_SECOND = 30_000  # One fifth of the measured rate, to allow for slow disks.
+_MIN_DEADLINE_SECONDS = 180.0
+_STARTUP_KEYS_PER_SECOND = 30_000  # One fifth of the measured rate, to allow for slow disks.
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,10 +70,10 @@ class NewMembers:
 
     members: tuple[NewMember, ...]
     excluded: Mapping[str, str] = field(default_factory=dict)
-    terms: Terms = NO_TERMS
+    preconditions: Preconditions = NO_PRECONDITIONS
 
     @property
-    def left_out(self) -> tuple[str, ...]:
+    def exclusion_notes(self) -> tuple[str, ...]:
         return tuple(f"{name} is excluded from the new cluster: {reason}" for name, reason in self.excluded.items())
 
     @property
@@ -78,14 +84,16 @@ class NewMembers:
 def choose_new_members(assessment: Assessment) -> NewMembers:
     """Select the members of the new cluster, in the same order as in the assessment."""
     if not any(member.node for member in assessment.members):
-        preconditions = Terms("the nodes that run etcd are not configured", hands=(_naming_nodes(assessment),))
-        return NewMembers((), terms=preconditions)
+        preconditions = Preconditions(
+            "the nodes that run etcd are not configured", manual_steps=(_configure_nodes_hint(assessment),)
+        )
+        return NewMembers((), preconditions=preconditions)
     members = []
     excluded = {}
     for member in assessment.members:
         state = member.node_state.value
         launch = member.launch
-        if reason := _why_left_out(member):
+        if reason := _exclusion_reason(member):
             excluded[member.name] = reason
         elif state is not None and launch is not None:
             urls = launch.client_urls or member.client_urls
@@ -96,15 +104,17 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
     members = [replace(m, name=f"{m.name}-{m.node}") if name_counts[m.name] > 1 else m for m in members]
 
     if members:
-        obstacle = _obstacle(assessment, members)
+        obstacle = _find_obstacle(assessment, members)
     else:
         obstacle = combine_problems(f"{name}: {reason}" for name, reason in excluded.items())
-    return NewMembers(tuple(members), excluded, Terms(obstacle))
+    return NewMembers(tuple(members), excluded, Preconditions(obstacle))
 
 
-def _naming_nodes(assessment: Assessment) -> str:
+def _configure_nodes_hint(assessment: Assessment) -> str:
     """Return instructions for configuring the nodes, with an example that uses the members' addresses."""
-    hosts = {m.name or id_text(m.id or 0): urlsplit(next(iter(m.peer_urls), "")).hostname for m in assessment.members}
+    hosts = {
+        m.name or format_etcd_id(m.id or 0): urlsplit(next(iter(m.peer_urls), "")).hostname for m in assessment.members
+    }
     nodes = ", ".join(f"{{name: {name}, address: {host or 'ADDRESS'}}}" for name, host in hosts.items())
     section = f"control_plane: {{platform: static-pod, nodes: [{nodes or '{name: NAME, address: ADDRESS}'}]}}"
     return hint(
@@ -115,26 +125,26 @@ def _naming_nodes(assessment: Assessment) -> str:
     )
 
 
-def _why_left_out(member: MemberAssessment) -> str:
+def _exclusion_reason(member: MemberAssessment) -> str:
     if not member.node:
         return "the member does not match any configured node"
     if member.node_state.value is None:
         failure = member.node_state.failure
         return f"cannot inspect node {member.node}" + (f": {failure.message}" if failure else "")
     if member.launch is None:
-        return member.node_state.value.why_no_launch
+        return member.node_state.value.unknown_launch_message
     if not (member.launch.member_name and member.launch.peer_urls):
         return f"the etcd settings on {member.node} do not specify a member name or a peer URL"
     return ""
 
 
-def _obstacle(assessment: Assessment, members: Sequence[NewMember]) -> str:
+def _find_obstacle(assessment: Assessment, members: Sequence[NewMember]) -> str:
     urls = Counter(url for member in members for url in member.peer_urls)
     if shared := [url for url, count in urls.items() if count > 1]:
         return f"two nodes are configured with the same peer URL: {', '.join(shared)}"
     nodes = {member.node for member in members}
     if start_obstacles := [
-        member.why_not_started for member in assessment.members if member.node in nodes and member.why_not_started
+        member.start_obstacle for member in assessment.members if member.node in nodes and member.start_obstacle
     ]:
         return combine_problems(start_obstacles)
     without_endpoint = [member.name for member in members if not member.endpoint]
@@ -146,11 +156,11 @@ def expected_cluster(members: Sequence[NewMember], token: str) -> ExpectedCluste
     cluster, ids = expected_ids({member.name: member.peer_urls for member in members}, token)
     expected = (
         ExpectedMember(
-            name=m.name, node=m.node, id=id_text(ids[m.name]), peer_urls=m.peer_urls, client_urls=m.client_urls
+            name=m.name, node=m.node, id=format_etcd_id(ids[m.name]), peer_urls=m.peer_urls, client_urls=m.client_urls
         )
         for m in members
     )
-    return ExpectedCluster(token=token, cluster_id=id_text(cluster), members=tuple(expected))
+    return ExpectedCluster(token=token, cluster_id=format_etcd_id(cluster), members=tuple(expected))
 
 
 def expected_ids(initial_cluster: Mapping[str, Sequence[str]], token: str) -> tuple[int, dict[str, int]]:
@@ -160,25 +170,25 @@ def expected_ids(initial_cluster: Mapping[str, Sequence[str]], token: str) -> tu
     genID in server/etcdserver/api/membership). It does not apply to members added to a running cluster, whose IDs also
     depend on a timestamp.
     """
-    members = {name: member_id(urls, token) for name, urls in initial_cluster.items()}
-    return cluster_id(members.values()), members
+    members = {name: compute_member_id(urls, token) for name, urls in initial_cluster.items()}
+    return compute_cluster_id(members.values()), members
 
 
-def member_id(peer_urls: Iterable[str], token: str) -> int:
+def compute_member_id(peer_urls: Iterable[str], token: str) -> int:
     """Compute the ID that etcd assigns to a member at bootstrap. The order of the peer URLs does not matter."""
-    return _first_eight("".join(sorted(peer_urls)).encode() + token.encode())
+    return _hash_to_id("".join(sorted(peer_urls)).encode() + token.encode())
 
 
-def cluster_id(member_ids: Iterable[int]) -> int:
-    return _first_eight(b"".join(member.to_bytes(8, "big") for member in sorted(member_ids)))
+def compute_cluster_id(member_ids: Iterable[int]) -> int:
+    return _hash_to_id(b"".join(member.to_bytes(8, "big") for member in sorted(member_ids)))
 
 
-def _first_eight(data: bytes) -> int:
+def _hash_to_id(data: bytes) -> int:
     return int.from_bytes(hashlib.sha1(data, usedforsecurity=False).digest()[:8], "big")
 
 
 @dataclass(frozen=True, slots=True)
-class NewCluster:
+class NewClusterSpec:
     """The parameters for planning the steps that create a new cluster.
 
     - `survivor` is the member whose data is used, or None if the source is a snapshot.
@@ -190,21 +200,21 @@ class NewCluster:
     """
 
     source: SourceChoice
-    planned: NewMembers
+    membership: NewMembers
     expected: ExpectedCluster
     bump_revision: int
     lowest_revision: int
     etcdutl_minor: str | None
     survivor: MemberAssessment | None = None
-    moment: LogMoment | None = None
-    gives_up: str = ""
-    lost_files: LostFiles = NOTHING_LOST
-    by_hand: tuple[str, ...] = ()
-    asks_for_login: bool = False
-    old_addresses: tuple[str, ...] = ()
+    restore_point: LogRestorePoint | None = None
+    replaced_cluster_id: str = ""
+    missing_companions: MissingCompanions = NO_MISSING_COMPANIONS
+    manual_steps: tuple[str, ...] = ()
+    is_auth_enabled: bool = False
+    stale_address_keys: tuple[str, ...] = ()
 
 
-def plan_new_cluster(plan: StepList, spec: NewCluster) -> None:
+def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     """Add the steps that create a new cluster to `plan`.
 
     1. Run the preflight checks, fetch and verify the source, and wait for any manual steps.
@@ -217,73 +227,77 @@ def plan_new_cluster(plan: StepList, spec: NewCluster) -> None:
        Kubernetes works.
     """
     assessment = plan.assessment
-    members = spec.planned.members
-    nodes = spec.planned.nodes
+    members = spec.membership.members
+    nodes = spec.membership.nodes
     survivor = spec.survivor
-    is_deleted_but_open = survivor is not None and survivor.data is not None and survivor.data.lives_in_process
-    is_stopped = survivor is not None and not survivor.verdict.answers and not is_deleted_but_open
-    copied = _members_to_copy(assessment, spec.planned)
+    is_deleted_but_open = survivor is not None and survivor.data is not None and survivor.data.is_lost_on_exit
+    is_stopped = survivor is not None and not survivor.verdict.is_reachable and not is_deleted_but_open
+    copied = _members_to_copy(assessment, spec.membership)
 
     # 1. Prepare the source.
     plan.add(
         steps.Preflight,
         etcdutl_minor=spec.etcdutl_minor,
-        local_bytes_needed=_bytes_here(assessment, spec, copied=copied),
-        node_bytes_needed=dict.fromkeys(nodes, built_bytes(spec.source.plain_size_bytes or 0)),
+        local_bytes_needed=_required_local_bytes(assessment, spec, copied=copied),
+        node_bytes_needed=dict.fromkeys(nodes, restored_size_bytes(spec.source.plain_size_bytes or 0)),
     )
     if not is_stopped:
-        fetch_source(plan, spec)
-    for instruction in spec.by_hand:  # These come after the fetch, because they may stop the survivor.
-        plan.add(steps.ByHand, instruction=instruction)
-    if spec.gives_up:
+        add_fetch_step(plan, spec)
+    for instruction in spec.manual_steps:  # These come after the fetch, because they may stop the survivor.
+        plan.add(steps.ManualStep, instruction=instruction)
+    if spec.replaced_cluster_id:
         plan.take_snapshot(
             title="take and verify a safety snapshot of the current data",
             why="the safety snapshot preserves the writes that the restore discards",
-            cluster_id=spec.gives_up,
+            cluster_id=spec.replaced_cluster_id,
         )
 
     # 2. Stop the clients.
-    plan.begin_phase()
+    plan.start_phase()
     for member in members:
         if member.writers:
             title = f"stop {' and '.join(member.writers)} on {member.node}"
             plan.add(steps.FenceWriters, node=member.node, title=title)
     if not is_stopped:
-        build_members(plan, spec)
+        add_build_steps(plan, spec)
 
     # 3. Stop etcd. The leader stops last, because it would otherwise wait 7 s trying to transfer leadership to a member
     # that is also shutting down.
-    leaders = {member.node for member in assessment.members if member.is_leader and len(assessment.answering) > 1}
+    leaders = {
+        member.node for member in assessment.members if member.is_leader and len(assessment.reachable_members) > 1
+    }
     follower_nodes = [node for node in nodes if node not in leaders]
     leader_nodes = [node for node in nodes if node in leaders]
     for group in (follower_nodes, leader_nodes):
         plan.add_on_nodes(
             steps.StopEtcd, group, why="members of the old cluster must not run at the same time as the new cluster"
         )
-    plan.add_on_nodes(steps.RestartKubelet, api_nodes(assessment, nodes), why=WHY_NO_PAUSE)
-    plan.add_on_nodes(steps.CopyData, [member.node for member in copied], beside=True)
+    plan.add_on_nodes(steps.RestartKubelet, api_server_nodes(assessment, nodes), why=KUBELET_BACKOFF_REASON)
+    plan.add_on_nodes(steps.CopyData, [member.node for member in copied], in_parallel=True)
     if is_stopped:
-        fetch_source(plan, spec)
-        plan.begin_phase()
-        build_members(plan, spec)
+        add_fetch_step(plan, spec)
+        plan.start_phase()
+        add_build_steps(plan, spec)
 
     # 4. Replace the data and start the members.
     plan.add_on_nodes(steps.SetDataAside, nodes)
-    plan.begin_phase()
+    plan.start_phase()
     for member in members:
         plan.add(steps.PlaceData, node=member.node, member=member.name)
-    _put_files(plan, spec)
+    _restore_companions(plan, spec)
     _start_members(plan, nodes)
     _verify_and_finish(plan, spec)
 
 
-def _bytes_here(assessment: Assessment, spec: NewCluster, *, copied: Sequence[MemberAssessment]) -> int:
+def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec, *, copied: Sequence[MemberAssessment]) -> int:
     """Return the disk space in bytes that the recovery requires on this machine."""
     source_bytes = spec.source.plain_size_bytes or 0
-    member_count = len(spec.planned.members)
+    member_count = len(spec.membership.members)
     # The new data directories share one database file, unless etcd will run directly on these files.
-    shared_count = member_count - 1 if not platform_named(assessment.platform).takes_built_files else 0
-    directory_bytes = built_bytes(source_bytes) * (member_count - shared_count) + built_bytes(0) * shared_count
+    shared_count = member_count - 1 if not get_platform(assessment.platform).uses_local_files else 0
+    directory_bytes = (
+        restored_size_bytes(source_bytes) * (member_count - shared_count) + restored_size_bytes(0) * shared_count
+    )
     return source_bytes + directory_bytes + sum((m.database_bytes or 0) + _COPIED_WAL_BYTES for m in copied)
 
 
@@ -293,7 +307,7 @@ def _members_to_copy(assessment: Assessment, membership: NewMembers) -> list[Mem
     Members that are down are included even if their database could not be read, because a running process can prevent
     that. Diverged members are included because the user may need their data later.
     """
-    diverged = rivals(assessment)
+    diverged = diverged_members(assessment)
     return [
         member
         for member in assessment.members
@@ -303,18 +317,18 @@ def _members_to_copy(assessment: Assessment, membership: NewMembers) -> list[Mem
     ]
 
 
-def _put_files(plan: StepList, spec: NewCluster) -> None:
+def _restore_companions(plan: StepList, spec: NewClusterSpec) -> None:
     """Add the steps that restore missing companion files and overwrite the files that the user selected."""
-    replaced = spec.lost_files.replaced
-    plan.begin_phase()
-    for node in spec.planned.nodes:
-        if paths := spec.lost_files.put_back_on(node):
-            plan.add(steps.PutCompanions, node=node, paths=paths)
+    replaced = spec.missing_companions.replaced
+    plan.start_phase()
+    for node in spec.membership.nodes:
+        if paths := spec.missing_companions.restorable_paths(node):
+            plan.add(steps.RestoreCompanions, node=node, paths=paths)
         if files := replaced.get(node):
-            plan.add(steps.ReplaceFiles, node=node, files=files, snapshot_id=spec.lost_files.snapshot_id)
-    for node in spec.planned.nodes:
-        if KUBELET_LOGIN in replaced.get(node, ()):
-            plan.add(steps.ByHand, node=node, instruction=RENEW_KUBELET)
+            plan.add(steps.ReplaceFiles, node=node, files=files, snapshot_id=spec.missing_companions.snapshot_id)
+    for node in spec.membership.nodes:
+        if KUBELET_KUBECONFIG in replaced.get(node, ()):
+            plan.add(steps.ManualStep, node=node, instruction=RENEW_KUBELET_HINT)
 
 
 def _start_members(plan: StepList, nodes: Sequence[str]) -> None:
@@ -323,7 +337,7 @@ def _start_members(plan: StepList, nodes: Sequence[str]) -> None:
     kubeadm sets `--initial-corrupt-check`, which makes a member request its peers' hashes before it serves requests.
     Members that start simultaneously wait 7 s for each other (getPeerHashKVs in server/etcdserver/corrupt.go).
     """
-    if platform_named(plan.assessment.platform).has_kubelet:
+    if get_platform(plan.assessment.platform).has_kubelet:
         for node in nodes:
             why = (
                 "members start one at a time. If they started together, each would wait 7 s for the others in "
@@ -336,40 +350,40 @@ def _start_members(plan: StepList, nodes: Sequence[str]) -> None:
         )
 
 
-def _verify_and_finish(plan: StepList, spec: NewCluster) -> None:
+def _verify_and_finish(plan: StepList, spec: NewClusterSpec) -> None:
     # 5. Verify the cluster.
-    members = spec.planned.members
-    nodes = api_nodes(plan.assessment, spec.planned.nodes)
+    members = spec.membership.members
+    nodes = api_server_nodes(plan.assessment, spec.membership.nodes)
     plan.add(
         steps.AwaitCluster,
         endpoints=[member.endpoint for member in members],
         cluster_id=spec.expected.cluster_id,
         member_ids={member.name: member.id for member in spec.expected.members},
-        deadline_seconds=max(_LEAST_DEADLINE_SECONDS, 60 + (spec.source.live_keys or 0) / _MOST_KEYS_PER_SECOND),
+        deadline_seconds=max(_MIN_DEADLINE_SECONDS, 60 + (spec.source.live_keys or 0) / _STARTUP_KEYS_PER_SECOND),
     )
-    end_alarms(plan, spec)
+    add_alarm_steps(plan, spec)
     plan.verify(members, lowest_revision=spec.lowest_revision)
 
     # 6. Start the clients and take a snapshot.
-    if spec.old_addresses:
-        plan.add(steps.RemoveAddresses, keys=spec.old_addresses, endpoint=members[0].endpoint)
-    plan.start_ahead(nodes)
-    plan.begin_phase()
+    if spec.stale_address_keys:
+        plan.add(steps.RemoveAddresses, keys=spec.stale_address_keys, endpoint=members[0].endpoint)
+    plan.start_first_api_server(nodes)
+    plan.start_phase()
     for member in members:
         if member.writers:
             title = f"start {' and '.join(member.writers)} on {member.node}"
             plan.add(steps.LiftFence, node=member.node, title=title)
-    plan.add(steps.AcceptClusterId, beside=True, cluster_id=spec.expected.cluster_id)
+    plan.add(steps.AcceptClusterId, in_parallel=True, cluster_id=spec.expected.cluster_id)
     plan.await_api_servers(nodes)
-    plan.take_snapshot(beside=bool(nodes), why=WHY_FIRST_SNAPSHOT)
+    plan.take_snapshot(in_parallel=bool(nodes), why=FIRST_SNAPSHOT_REASON)
     plan.restart_kubelets(nodes)
-    plan.try_out(nodes)
+    plan.verify_kubernetes(nodes)
 
 
-def fetch_source(plan: StepList, spec: NewCluster) -> None:
+def add_fetch_step(plan: StepList, spec: NewClusterSpec) -> None:
     survivor = spec.survivor
     fields: dict[str, Any] = {}
-    if spec.asks_for_login:
+    if spec.is_auth_enabled:
         if survivor:
             title = f"download and verify the data of {survivor.name}"
         else:
@@ -379,26 +393,26 @@ def fetch_source(plan: StepList, spec: NewCluster) -> None:
     if survivor is not None:
         # If the files were deleted, read the database from the process's open file. A snapshot request could crash etcd
         # and lose the data.
-        can_send = survivor.verdict.answers and not (survivor.data is not None and survivor.data.lives_in_process)
+        can_send = survivor.verdict.is_reachable and not (survivor.data is not None and survivor.data.is_lost_on_exit)
         endpoint = survivor.endpoint if can_send else ""
         plan.add(steps.FetchSurvivor, member=survivor.name, node=survivor.node, endpoint=endpoint, **fields)
         return
-    if spec.moment is not None:
-        title = f"download and verify snapshot {spec.source.name} and the change log up to {moment(spec.moment.at)}"
-        password = _UPDATE_PASSWORD if spec.asks_for_login else ""
+    if spec.restore_point is not None:
+        title = f"download and verify snapshot {spec.source.name} and the change log up to {format_timestamp(spec.restore_point.at)}"
+        password = _UPDATE_PASSWORD if spec.is_auth_enabled else ""
         check = (
             "the checksums of the snapshot and the change log match, no revision is missing, and every database "
             "page is readable"
         )
-        fields |= {"moment": spec.moment, "title": f"{title}{password}", "check": check}
+        fields |= {"moment": spec.restore_point, "title": f"{title}{password}", "check": check}
     plan.add(steps.FetchSnapshot, snapshot_id=spec.source.name, **fields)
 
 
-def build_members(plan: StepList, spec: NewCluster) -> None:
+def add_build_steps(plan: StepList, spec: NewClusterSpec) -> None:
     overrides: dict[str, Any] = {}
     if spec.bump_revision and spec.source.revision is None:
         overrides["why"] = (
-            f"etcdutl creates the data for a new cluster. The revision is bumped by {LEAST_BUMP}, or by more if "
+            f"etcdutl creates the data for a new cluster. The revision is bumped by {MIN_BUMP}, or by more if "
             f"that is needed to reach revision {spec.bump_revision}"
         )
     for member in spec.expected.members:
@@ -416,26 +430,26 @@ def build_members(plan: StepList, spec: NewCluster) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class DatabaseUse:
+class QuotaUsage:
     """The database usage and quota that a live member reports."""
 
     in_use_bytes: int
     quota_bytes: int
 
 
-def database_uses(observation: Observation) -> dict[int, DatabaseUse]:
+def quota_usage_by_member(observation: Observation) -> dict[int, QuotaUsage]:
     """Return the quota usage by member ID, omitting members that do not report both their usage and their quota."""
     usage = {}
     for endpoint in observation.endpoints:
         status = endpoint.latest_status
         quota = quota_bytes(endpoint)
         if status is not None and status.db_in_use_bytes and quota:
-            usage[status.member_id] = DatabaseUse(status.db_in_use_bytes, quota)
+            usage[status.member_id] = QuotaUsage(status.db_in_use_bytes, quota)
     return usage
 
 
-def raise_quota(
-    assessment: Assessment, source: MemberAssessment, nodes: Sequence[str], quota_usage: Mapping[int, DatabaseUse]
+def quota_increase_steps(
+    assessment: Assessment, source: MemberAssessment, nodes: Sequence[str], quota_usage: Mapping[int, QuotaUsage]
 ) -> tuple[str, ...]:
     """Return instructions for increasing the etcd quota if the source's data has reached it, or an empty tuple.
 
@@ -444,14 +458,16 @@ def raise_quota(
     usage = quota_usage.get(source.id) if source.id is not None else None
     if usage is None or usage.in_use_bytes < usage.quota_bytes:
         return ()
-    platform = platform_named(assessment.platform)
+    platform = get_platform(assessment.platform)
     new_quota = -(-2 * usage.in_use_bytes // _GIB) * _GIB  # Twice the usage, rounded up to a multiple of 1 GiB.
-    reload_hint = hint("Then reload the settings:", ShellCommand(platform.reload)) if platform.reload else ""
+    reload_hint = (
+        hint("Then reload the settings:", ShellCommand(platform.reload_command)) if platform.reload_command else ""
+    )
     instruction = hint(
         f"Increase the etcd quota on {', '.join(nodes)}.",
-        f"The data of {source.name} uses {megabytes(usage.in_use_bytes)} and the quota is "
-        f"{megabytes(usage.quota_bytes)}, so the new cluster may reject all writes.",
-        f"Set --quota-backend-bytes={new_quota} in {platform.settings}.",
+        f"The data of {source.name} uses {format_size_estimate(usage.in_use_bytes)} and the quota is "
+        f"{format_size_estimate(usage.quota_bytes)}, so the new cluster may reject all writes.",
+        f"Set --quota-backend-bytes={new_quota} in {platform.settings_location}.",
         reload_hint,
         "Skip this step only if you know that the database consists mostly of old revisions. In that case, "
         "compaction during the recovery frees enough space.",
@@ -459,7 +475,7 @@ def raise_quota(
     return (instruction,)
 
 
-def end_alarms(plan: StepList, spec: NewCluster) -> None:
+def add_alarm_steps(plan: StepList, spec: NewClusterSpec) -> None:
     """Add the steps that free database space and disarm the alarms inherited from the source data.
 
     A stopped survivor's alarms are unknown until the new cluster runs, so its steps are always planned and do nothing
@@ -467,9 +483,9 @@ def end_alarms(plan: StepList, spec: NewCluster) -> None:
     does not reuse free pages.
     """
     kinds = sorted({alarm.partition(":")[0] for alarm in spec.source.alarms})
-    members = spec.planned.members
+    members = spec.membership.members
     size = spec.source.plain_size_bytes or 0
-    restore_point = spec.moment
+    restore_point = spec.restore_point
     survivor = spec.survivor
     is_full = "NOSPACE" in (kinds if survivor is None else plan.assessment.alarms)
     if is_full:

@@ -16,28 +16,28 @@ from typing import Literal
 
 from pydantic import AwareDatetime, Field
 
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.nodes.surroundings import Difference
+from etcd_dr.domain.nodes.environment import EnvironmentDifference
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, Statement
-from etcd_dr.domain.recovery.candidate import Candidate, Way
-from etcd_dr.domain.recovery.losses import KeptRecord
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, UserDeclaration
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.losses import RecoveryRecord
 from etcd_dr.domain.recovery.steps import Step
 from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.hints import ShellCommand, hint
 
-SHORT_DIGEST = 8
+SHORT_DIGEST_LENGTH = 8
 """The number of hexadecimal digits of the plan digest that the user types to confirm a plan."""
 API_SERVER = "kube-apiserver"
-KUBELET_LOGIN = "/etc/kubernetes/kubelet.conf"
-RENEW_KUBELET = hint(
+KUBELET_KUBECONFIG = "/etc/kubernetes/kubelet.conf"
+RENEW_KUBELET_HINT = hint(
     "Issue a new kubelet certificate from the restored CA.",
     "Replace FILE with the kubeadm configuration that the node was set up with:",
     ShellCommand("mkdir /root/old"),
-    ShellCommand(f"mv {KUBELET_LOGIN} /var/lib/kubelet/pki/kubelet-client-* /root/old/"),
+    ShellCommand(f"mv {KUBELET_KUBECONFIG} /var/lib/kubelet/pki/kubelet-client-* /root/old/"),
     ShellCommand("kubeadm init phase kubeconfig kubelet --config FILE"),
     ShellCommand("timeout 60 systemctl restart kubelet"),
 )
@@ -48,7 +48,7 @@ include.
 """
 
 
-class MemberFact(KeptRecord):
+class MemberFact(RecoveryRecord):
     """The state of one member that a plan assumes.
 
     `data` is the cluster ID in the member's data directory, or one of `empty`, `unknown` and `unseen`.
@@ -60,7 +60,7 @@ class MemberFact(KeptRecord):
     data: str
 
 
-class PlanFacts(KeptRecord):
+class PlanFacts(RecoveryRecord):
     """The cluster state that a plan assumes.
 
     Values that change in normal operation, such as revisions, sizes and times, are excluded. `snapshot_id` is empty if
@@ -72,22 +72,22 @@ class PlanFacts(KeptRecord):
     members: tuple[MemberFact, ...]
     snapshot_id: str = ""
 
-    def changes(self, now: PlanFacts) -> tuple[str, ...]:
+    def describe_changes(self, current: PlanFacts) -> tuple[str, ...]:
         """Return a message for each difference from the current facts. The plan is still valid if there are none."""
         differences = []
-        if now.cluster_id != self.cluster_id:
+        if current.cluster_id != self.cluster_id:
             differences.append(
-                f"the cluster ID changed from {self.cluster_id or 'unknown'} to {now.cluster_id or 'unknown'}"
+                f"the cluster ID changed from {self.cluster_id or 'unknown'} to {current.cluster_id or 'unknown'}"
             )
-        if now.standing != self.standing:
-            differences.append(f"the quorum status changed from {self.standing} to {now.standing}")
-        if now.snapshot_id != self.snapshot_id:
+        if current.standing != self.standing:
+            differences.append(f"the quorum status changed from {self.standing} to {current.standing}")
+        if current.snapshot_id != self.snapshot_id:
             differences.append(
-                f"the usable snapshot changed from {self.snapshot_id or 'none'} to {now.snapshot_id or 'none'}"
+                f"the usable snapshot changed from {self.snapshot_id or 'none'} to {current.snapshot_id or 'none'}"
             )
 
         before = {member.name: member for member in self.members}
-        after = {member.name: member for member in now.members}
+        after = {member.name: member for member in current.members}
         for name in sorted(before.keys() | after.keys()):
             old = before.get(name)
             new = after.get(name)
@@ -100,7 +100,7 @@ class PlanFacts(KeptRecord):
         return tuple(differences)
 
 
-class ExpectedMember(KeptRecord):
+class ExpectedMember(RecoveryRecord):
     name: str
     node: str
     id: str
@@ -108,7 +108,7 @@ class ExpectedMember(KeptRecord):
     client_urls: tuple[str, ...]
 
 
-class ExpectedCluster(KeptRecord):
+class ExpectedCluster(RecoveryRecord):
     """The cluster that a rebuild or restore will create. IDs are lowercase hexadecimal strings."""
 
     token: str
@@ -116,7 +116,7 @@ class ExpectedCluster(KeptRecord):
     members: tuple[ExpectedMember, ...]
 
 
-class SourceChoice(KeptRecord):
+class SourceChoice(RecoveryRecord):
     """The snapshot or surviving member that provides the data for a new cluster.
 
     A field is None if its value is unknown until the data has been downloaded and verified.
@@ -138,7 +138,7 @@ class SourceChoice(KeptRecord):
     etcd_version: str | None = None
 
 
-class Plan(KeptRecord):
+class Plan(RecoveryRecord):
     """A complete recovery plan. Each plan has a unique `recovery_id` and is executed at most once."""
 
     version: Literal[1] = 1
@@ -156,11 +156,11 @@ class Plan(KeptRecord):
     expected: ExpectedCluster | None = None
     steps: tuple[Step, ...]
     afterwards: tuple[str, ...] = Field(default=(), description="the manual steps to take after the recovery")
-    statements: dict[str, Statement] = Field(
+    statements: dict[str, UserDeclaration] = Field(
         default_factory=dict,
         description="the members that were declared lost or intact with --lost or --intact",
     )
-    surroundings: tuple[Difference, ...] = Field(
+    surroundings: tuple[EnvironmentDifference, ...] = Field(
         default=(),
         exclude_if=lambda value: not value,  # Preserves the digests of plans from earlier releases.
         description="the differences between the snapshot's environment and the current nodes and credentials",
@@ -177,7 +177,7 @@ class Plan(KeptRecord):
     )
 
     @property
-    def way(self) -> Way:
+    def method(self) -> RecoveryMethod:
         return self.chosen.way
 
     @property
@@ -188,10 +188,10 @@ class Plan(KeptRecord):
     @property
     def short_digest(self) -> str:
         """The digest prefix that the user types to confirm the plan."""
-        return str(self.digest).rpartition(":")[2][:SHORT_DIGEST]
+        return str(self.digest).rpartition(":")[2][:SHORT_DIGEST_LENGTH]
 
     @property
-    def driven_nodes(self) -> tuple[str, ...]:
+    def required_nodes(self) -> tuple[str, ...]:
         """The nodes that etcd-dr must connect to. Nodes that have only manual steps are excluded."""
         return tuple(dict.fromkeys(step.node for step in self.steps if step.node and step.kind != "by-hand"))
 
@@ -208,7 +208,7 @@ class Plan(KeptRecord):
         raise KeyError(step_id)
 
 
-def aside_name(recovery_id: str) -> str:
+def aside_suffix(recovery_id: str) -> str:
     """Return the suffix for a data directory that is moved aside, as in `<data dir>.etcd-dr-<recovery ID>`."""
     return f"etcd-dr-{recovery_id}"
 
@@ -222,12 +222,12 @@ class PlanOrigin:
 
     recovery_id: str
     token: str
-    made_at: datetime
-    made_by: str
+    created_at: datetime
+    created_by: str
     tool_version: str
 
 
-def facts_of(assessment: Assessment, *, snapshot_id: str = "") -> PlanFacts:
+def extract_plan_facts(assessment: Assessment, *, snapshot_id: str = "") -> PlanFacts:
     """Return the facts from an assessment that must remain true for a plan to be valid.
 
     `snapshot_id` is the plan's snapshot, provided that it still exists and is verified. A newer snapshot does not
@@ -237,14 +237,14 @@ def facts_of(assessment: Assessment, *, snapshot_id: str = "") -> PlanFacts:
     quorum status already captures any relevant change.
     """
     return PlanFacts(
-        cluster_id=None if assessment.cluster_id is None else id_text(assessment.cluster_id),
+        cluster_id=None if assessment.cluster_id is None else format_etcd_id(assessment.cluster_id),
         standing=assessment.quorum.value,
         members=tuple(
             MemberFact(
                 name=m.name,
                 node=m.node,
                 verdict=(MemberVerdict.ANSWERS if m.verdict is MemberVerdict.HEALTHY else m.verdict).value,
-                data=_data_text(m),
+                data=_describe_data(m),
             )
             for m in assessment.members
         ),
@@ -252,13 +252,13 @@ def facts_of(assessment: Assessment, *, snapshot_id: str = "") -> PlanFacts:
     )
 
 
-def _data_text(member: MemberAssessment) -> str:
+def _describe_data(member: MemberAssessment) -> str:
     data = member.data
     if data is None:
         return "unseen"
     if data.is_empty or member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED):
         return "empty"  # Also covers the files that etcd creates when it starts but cannot join a cluster.
-    return "unknown" if data.cluster_id is None else id_text(data.cluster_id)
+    return "unknown" if data.cluster_id is None else format_etcd_id(data.cluster_id)
 
 
 @dataclass(frozen=True, slots=True)
@@ -273,9 +273,9 @@ class NewMember:
     writers: tuple[str, ...] = ()
 
 
-def api_nodes(assessment: Assessment, nodes: Iterable[str]) -> tuple[str, ...]:
+def api_server_nodes(assessment: Assessment, nodes: Iterable[str]) -> tuple[str, ...]:
     """Return the subset of `nodes` on which the kubelet runs a kube-apiserver."""
-    if not platform_named(assessment.platform).has_kubelet:
+    if not get_platform(assessment.platform).has_kubelet:
         return ()
     states = {member.node: member.node_state.value for member in assessment.members}
     return tuple(node for node in nodes if (state := states.get(node)) and API_SERVER in state.writers)

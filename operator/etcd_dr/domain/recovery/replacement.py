@@ -17,55 +17,63 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from etcd_dr.domain.cluster import id_text, quorum_size
+from etcd_dr.domain.cluster import format_etcd_id, quorum_size
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.nodes.disk_space import WAL_BYTES
-from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict
-from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, LostFiles, NodeEffect, PlanOptions, Terms, Way
-from etcd_dr.domain.recovery.estimates import megabytes, short_of_room
-from etcd_dr.domain.recovery.histories import loss_of_replacing, rivals
+from etcd_dr.domain.recovery.candidate import (
+    NO_PRECONDITIONS,
+    Candidate,
+    MissingCompanions,
+    NodeEffect,
+    PlanOptions,
+    Preconditions,
+    RecoveryMethod,
+)
+from etcd_dr.domain.recovery.estimates import find_disk_space_shortages, format_size_estimate
+from etcd_dr.domain.recovery.histories import diverged_members, replacement_loss
 from etcd_dr.domain.recovery.losses import NO_LOSS
-from etcd_dr.domain.recovery.plan import KUBELET_LOGIN, RENEW_KUBELET, api_nodes
-from etcd_dr.domain.recovery.start_and_repair import await_members, joined_members
+from etcd_dr.domain.recovery.plan import KUBELET_KUBECONFIG, RENEW_KUBELET_HINT, api_server_nodes
+from etcd_dr.domain.recovery.start_and_repair import await_members, initial_cluster_for_join
 from etcd_dr.domain.recovery.step_list import StepList
-from etcd_dr.domain.snapshots.restore_rates import Rates
-from etcd_dr.domain.text import count, for_count
+from etcd_dr.domain.snapshots.restore_rates import RestoreRates
+from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
 _LEARNER_CAUSES = (Cause.LEARNER_STUCK, Cause.LEARNER_BEHIND)
-_LEAST_DEADLINE_SECONDS = 300.0
-_SLOWEST_CATCH_UP = 10_000_000  # A pessimistic estimate of a learner's replication rate.
-WHY_SNAPSHOT_AFTER = "to check that backups still work after the replacement"
+_MIN_DEADLINE_SECONDS = 300.0
+_MIN_CATCH_UP_BYTES_PER_SECOND = 10_000_000  # A pessimistic estimate of a learner's replication rate.
+SNAPSHOT_AFTER_REPLACEMENT_REASON = "to check that backups still work after the replacement"
 
 
-def replacements(assessment: Assessment, rates: Rates, options: PlanOptions) -> Iterator[Candidate]:
+def replacement_candidates(assessment: Assessment, rates: RestoreRates, options: PlanOptions) -> Iterator[Candidate]:
     """Yield a candidate for each replaceable member, voters first.
 
     If there is no such member, yield a single candidate whose obstacle explains why.
     """
-    if assessment.is_held and assessment.blinded:  # A member that cannot be checked may be healthy.
+    if assessment.has_quorum and assessment.access_problem:  # A member that cannot be checked may be healthy.
         summary = "replace failed members one at a time"
-        yield Candidate(way=Way.REPLACE, summary=summary, obstacle=assessment.blinded, loss=NO_LOSS)
+        yield Candidate(way=RecoveryMethod.REPLACE, summary=summary, obstacle=assessment.access_problem, loss=NO_LOSS)
         return
 
     # A learner is replaced first, because it prevents other members from joining. The leader is replaced last,
     # because stopping it transfers leadership.
     with_deleted_files = sorted(
-        (m for m in assessment.answering if m.cause is Cause.FILES_GONE),
+        (m for m in assessment.reachable_members if m.cause is Cause.FILES_GONE),
         key=lambda m: (m.is_voter, m.is_leader, m.name),
     )
     if with_deleted_files:
-        yield _candidate(assessment, with_deleted_files, rates, options)
+        yield _build_candidate(assessment, with_deleted_files, rates, options)
     members = [m for m in assessment.members if m not in with_deleted_files and _is_replaceable(assessment, m)]
-    candidates = [_candidate(assessment, (member,), rates, options) for member in members]
+    candidates = [_build_candidate(assessment, (member,), rates, options) for member in members]
     voters = {m.name for m in assessment.voters}
     yield from sorted(candidates, key=lambda c: (c.target not in voters, not c.is_possible, c.target))
     if not members and not with_deleted_files:
         yield Candidate(
-            way=Way.REPLACE,
+            way=RecoveryMethod.REPLACE,
             summary="replace failed members one at a time",
             obstacle="no member needs to be replaced",
             loss=NO_LOSS,
@@ -79,114 +87,123 @@ def replaced_members(assessment: Assessment, target: str) -> tuple[MemberAssessm
     return tuple(assessment.member(name) for name in target.split(","))
 
 
-def removed_along(assessment: Assessment, members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
+def lost_voters_to_remove(assessment: Assessment, members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
     """Return the other lost voters, which must be removed before any member can join."""
     return [
         m
         for m in assessment.voters
         if m not in members
         and m.id is not None
-        and m.verdict.is_lost_for_good
+        and m.verdict.is_permanently_lost
         and not m.is_connected
-        and m not in assessment.rivals
+        and m not in assessment.foreign_members
     ]
 
 
 def _is_replaceable(assessment: Assessment, member: MemberAssessment) -> bool:
     if member.id is None:
-        return assessment.is_held and bool(member.node) and not member.verdict.answers
+        return assessment.has_quorum and bool(member.node) and not member.verdict.is_reachable
     if member.verdict is MemberVerdict.UNKNOWN and member.launch is None:
         # The candidate is listed so that the user sees the manual steps.
-        return assessment.is_held
-    return member.verdict.is_lost_for_good or member.cause in _LEARNER_CAUSES
+        return assessment.has_quorum
+    return member.verdict.is_permanently_lost or member.cause in _LEARNER_CAUSES
 
 
-def _candidate(
-    assessment: Assessment, members: Sequence[MemberAssessment], rates: Rates, options: PlanOptions
+def _build_candidate(
+    assessment: Assessment, members: Sequence[MemberAssessment], rates: RestoreRates, options: PlanOptions
 ) -> Candidate:
     database_bytes = assessment.live_database_bytes
     first = members[0]
     names = ", ".join(m.name for m in members)
     action = f"replace {names}" if first.id is not None else f"add node {first.node} as a member"
-    lost_voters = ", ".join(m.name for m in removed_along(assessment, members))
+    lost_voters = ", ".join(m.name for m in lost_voters_to_remove(assessment, members))
     removal = f"remove {lost_voters} from the cluster, then " if lost_voters else ""
     subject = "each member in turn" if len(members) > 1 else "the member"
-    is_requested = options.way is Way.REPLACE and options.member == first.name
-    terms = _terms(assessment, members, is_asked_for=is_requested)
-    if first in rivals(assessment) and not is_requested and not has_strayed(assessment, first):
-        terms += Terms.flag(
+    is_requested = options.method is RecoveryMethod.REPLACE and options.member == first.name
+    terms = _check_preconditions(assessment, members, is_requested=is_requested)
+    if first in diverged_members(assessment) and not is_requested and not is_stray_member(assessment, first):
+        terms += Preconditions.require_flags(
             f"--method replace --member {first.name}", f"{first.name} has data that the other members do not have"
         )
     seconds = rates.stop_seconds + rates.serve_seconds(keys=None) + database_bytes / rates.place_bytes_per_second
     return Candidate(
-        **terms.fields(),
-        way=Way.REPLACE,
+        **terms.candidate_fields(),
+        way=RecoveryMethod.REPLACE,
         target=",".join(m.name for m in members),
         summary=f"{removal}{action} ({subject} joins as an empty learner and is promoted after it catches up)",
         reasons=tuple(m.evidence[-1] for m in members if m.evidence),
-        loss=loss_of_replacing(assessment, first),
+        loss=replacement_loss(assessment, first),
         expected_seconds=seconds * len(members),
-        effects=tuple(NodeEffect(node=m.node or m.name, effect=_effect(m, database_bytes)) for m in members),
-        manual_steps=(*_by_hand(assessment, first), *terms.hands),
+        effects=tuple(NodeEffect(node=m.node or m.name, effect=_describe_effect(m, database_bytes)) for m in members),
+        manual_steps=(*_manual_steps(assessment, first), *terms.manual_steps),
     )
 
 
-def has_strayed(assessment: Assessment, member: MemberAssessment) -> bool:
+def is_stray_member(assessment: Assessment, member: MemberAssessment) -> bool:
     """Return whether a listed member has formed a separate cluster that has less data than the main cluster.
 
     In that case, the main cluster is clearly the one to keep, and the member's writes are reported as data loss.
     """
-    cluster_revision = assessment.own_revision
-    if member not in assessment.rivals or member.id is None or member.revision is None or cluster_revision is None:
+    cluster_revision = assessment.highest_member_revision
+    if (
+        member not in assessment.foreign_members
+        or member.id is None
+        or member.revision is None
+        or cluster_revision is None
+    ):
         return False
-    return member.revision < cluster_revision and not member.is_outlived
+    return member.revision < cluster_revision and not member.predates_rebootstrap
 
 
-def _effect(member: MemberAssessment, database_bytes: int) -> str:
+def _describe_effect(member: MemberAssessment, database_bytes: int) -> str:
     has_no_data = member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED)
     is_empty = has_no_data or (member.data is not None and member.data.is_empty)
-    return (
-        f"{'' if is_empty else 'move the old data aside, then '}replicate {megabytes(database_bytes)} from the leader"
-    )
+    return f"{'' if is_empty else 'move the old data aside, then '}replicate {format_size_estimate(database_bytes)} from the leader"
 
 
-def _by_hand(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...]:
+def _manual_steps(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...]:
     """Return the manual steps for a member whose node is inaccessible. Without quorum, there are no such steps."""
-    if not assessment.is_held or (member.node and member.node_state.value is not None):
+    if not assessment.has_quorum or (member.node and member.node_state.value is not None):
         return ()
-    platform = platform_named(assessment.platform)
+    platform = get_platform(assessment.platform)
     remove = (
-        platform.remove_member(id_text(member.id)) if member.id is not None else platform.on_any_member("member list")
+        platform.remove_member(format_etcd_id(member.id))
+        if member.id is not None
+        else platform.etcdctl_on_any_member("member list")
     )
     return (
         (
             hint(
                 f"If {member.name} is permanently lost, remove it from the cluster:",
-                ShellCommand(assessment.pasted(remove, member)),
+                ShellCommand(assessment.format_command(remove, member)),
                 "Then set up a replacement node, add it to the configuration, and create a new plan.",
             )
         ),
     )
 
 
-def _terms(assessment: Assessment, members: Sequence[MemberAssessment], *, is_asked_for: bool) -> Terms:
-    if not assessment.is_held:
-        return Terms("replacing a member requires quorum")
-    confirmation = NO_TERMS
-    if assessment.setback is not None and assessment.dispute == assessment.setback.reason:
+def _check_preconditions(
+    assessment: Assessment, members: Sequence[MemberAssessment], *, is_requested: bool
+) -> Preconditions:
+    if not assessment.has_quorum:
+        return Preconditions("replacing a member requires quorum")
+    confirmation = NO_PRECONDITIONS
+    if assessment.regression is not None and assessment.data_conflict == assessment.regression.reason:
         # The cluster is missing data, but the user may accept that. The replaced member's data is preserved.
-        if not is_asked_for:
-            confirmation = Terms.flag(f"--method replace --member {members[0].name}", assessment.setback.finding)
-    elif assessment.dispute:
-        return Terms(assessment.dispute)
+        if not is_requested:
+            confirmation = Preconditions.require_flags(
+                f"--method replace --member {members[0].name}", assessment.regression.finding
+            )
+    elif assessment.data_conflict:
+        return Preconditions(assessment.data_conflict)
     for member in members:
-        obstacle = _why_not_from_cluster(assessment, member) or _why_not_from_node(assessment, member)
+        obstacle = _cluster_obstacle(assessment, member) or _node_obstacle(assessment, member)
         if obstacle:
-            return Terms(obstacle)
-    return confirmation + _others_connected(assessment, members) + _no_other_learner(assessment, members)
+            return Preconditions(obstacle)
+    return confirmation + _check_voters_connected(assessment, members) + _check_no_other_learner(assessment, members)
 
 
-def _no_other_learner(assessment: Assessment, members: Sequence[MemberAssessment]) -> Terms:
+def _check_no_other_learner(assessment: Assessment, members: Sequence[MemberAssessment]) -> Preconditions:
     """Return an obstacle if the cluster already has another learner.
 
     etcd rejects a second learner with `too many learner members` (server/etcdserver/api/membership,
@@ -194,55 +211,55 @@ def _no_other_learner(assessment: Assessment, members: Sequence[MemberAssessment
     """
     learner = next((m for m in assessment.members if not m.is_voter and m not in members and m.id is not None), None)
     if learner is None or learner.id is None:
-        return NO_TERMS
-    platform = platform_named(assessment.platform)
+        return NO_PRECONDITIONS
+    platform = get_platform(assessment.platform)
     name = learner.name
-    learner_id = id_text(learner.id)
+    learner_id = format_etcd_id(learner.id)
     promote = hint(
         # The leader would also promote a stopped learner, which would then count as a missing vote.
         f"Promote learner {name} after it has caught up:"
-        if learner.verdict.answers
+        if learner.verdict.is_reachable
         else f"Start learner {name}, and promote it after it has caught up:",
-        ShellCommand(platform.on_any_member(f"member promote {learner_id}")),
+        ShellCommand(platform.etcdctl_on_any_member(f"member promote {learner_id}")),
         f"If you do not need {name}, remove it instead:",
     )
-    is_stuck = learner.verdict.answers and learner.cause is Cause.LEARNER_STUCK
+    is_stuck = learner.verdict.is_reachable and learner.cause is Cause.LEARNER_STUCK
     manual_step = hint(
-        f"Remove learner {name}:" if learner.verdict.is_lost_for_good or is_stuck else promote,
+        f"Remove learner {name}:" if learner.verdict.is_permanently_lost or is_stuck else promote,
         ShellCommand(platform.remove_member(learner_id)),
         "Then create a new plan.",
     )
-    return Terms(
+    return Preconditions(
         f"{name} is already a learner, and etcd does not allow a second learner",
-        hands=(assessment.pasted(manual_step, learner),),
+        manual_steps=(assessment.format_command(manual_step, learner),),
     )
 
 
-def _others_connected(assessment: Assessment, members: Sequence[MemberAssessment]) -> Terms:
+def _check_voters_connected(assessment: Assessment, members: Sequence[MemberAssessment]) -> Preconditions:
     """Return the obstacle or the required flags if other voters are disconnected.
 
     etcd rejects any new member with `unhealthy cluster` while a voter is disconnected.
     """
-    lost_voters = removed_along(assessment, members)
+    lost_voters = lost_voters_to_remove(assessment, members)
     disconnected = [
         m for m in assessment.voters if not m.is_connected and m not in (*members, *lost_voters) and m.id is not None
     ]
     uninspected = [m for m in disconnected if m.verdict is MemberVerdict.UNKNOWN]
     down = [m.name for m in disconnected if m not in uninspected]
     if down:
-        return Terms(
+        return Preconditions(
             hint(
-                f"etcd does not allow adding a member while {', '.join(down)} {for_count(len(down), 'is', 'are')} "
+                f"etcd does not allow adding a member while {', '.join(down)} {singular_or_plural(len(down), 'is', 'are')} "
                 "disconnected",
                 f"Recover {', '.join(down)} first.",
             )
         )
-    return Terms(
-        needs=tuple(f"--lost {m.name}" for m in uninspected),
-        because=tuple(
+    return Preconditions(
+        required_flags=tuple(f"--lost {m.name}" for m in uninspected),
+        flag_reasons=tuple(
             hint(
                 f"etcd does not allow adding a member while voting member {m.name} is unreachable",
-                f"Start {m.name} (member ID {id_text(m.id or 0)}) if possible. If it is permanently lost, specify "
+                f"Start {m.name} (member ID {format_etcd_id(m.id or 0)}) if possible. If it is permanently lost, specify "
                 f"--lost {m.name} to remove it from the cluster during the recovery.",
             )
             for m in uninspected
@@ -250,7 +267,7 @@ def _others_connected(assessment: Assessment, members: Sequence[MemberAssessment
     )
 
 
-def _why_not_from_cluster(assessment: Assessment, member: MemberAssessment) -> str:
+def _cluster_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
     if member.is_leader and member.cause is not Cause.FILES_GONE:
         return hint(
             f"{member.name} is the leader",
@@ -264,12 +281,12 @@ def _why_not_from_cluster(assessment: Assessment, member: MemberAssessment) -> s
     if remaining and len(healthy) >= needed:
         return ""
     return (
-        f"removing {member.name} would break quorum: only {len(healthy)} of {count(len(remaining), 'voting member')} "
+        f"removing {member.name} would break quorum: only {len(healthy)} of {format_count(len(remaining), 'voting member')} "
         f"would be healthy, but quorum requires {needed}"
     )
 
 
-def _why_not_from_node(assessment: Assessment, member: MemberAssessment) -> str:
+def _node_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
     launch = member.launch
     if not member.node:
         return "the member does not match any configured node"
@@ -277,10 +294,10 @@ def _why_not_from_node(assessment: Assessment, member: MemberAssessment) -> str:
         return f"node {member.node} is unreachable"
     if launch is None:
         return hint(
-            member.node_state.value.why_no_launch,
+            member.node_state.value.unknown_launch_message,
             "If the etcd manifest or unit was moved, move it back.",
             f"Use the following steps only if {member.node} is a new machine.",
-            _for_a_new_machine(assessment, member),
+            _new_machine_hint(assessment, member),
         )
     if launch.problem:
         return f"cannot configure etcd on {member.node} to join the cluster: {launch.problem}"
@@ -290,27 +307,31 @@ def _why_not_from_node(assessment: Assessment, member: MemberAssessment) -> str:
     if unknown:
         return f"cannot determine the peer URL of {', '.join(unknown)}"
     needed = {member.node: assessment.live_database_bytes + WAL_BYTES}
-    return member.why_not_started or _too_old(assessment, member) or "; ".join(short_of_room(assessment, needed))
+    return (
+        member.start_obstacle
+        or _version_obstacle(assessment, member)
+        or "; ".join(find_disk_space_shortages(assessment, needed))
+    )
 
 
-def _for_a_new_machine(assessment: Assessment, member: MemberAssessment) -> str:
+def _new_machine_hint(assessment: Assessment, member: MemberAssessment) -> str:
     """Return a hint for adding a machine on which etcd is not set up yet."""
-    platform = platform_named(assessment.platform)
+    platform = get_platform(assessment.platform)
     remove = (
-        hint("First, remove the old member:", ShellCommand(platform.remove_member(id_text(member.id))))
+        hint("First, remove the old member:", ShellCommand(platform.remove_member(format_etcd_id(member.id))))
         if member.id
         else ""
     )
-    return assessment.pasted(hint(remove, platform.join_anew()), member)
+    return assessment.format_command(hint(remove, platform.rejoin_hint()), member)
 
 
-def _too_old(assessment: Assessment, member: MemberAssessment) -> str:
+def _version_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
     """Return an obstacle if the node's etcd is older than the cluster, or an empty string otherwise.
 
     etcd cannot join a cluster with a higher minor version (server/etcdserver/cluster_util.go, isCompatibleWithCluster).
     """
     node_version = EtcdVersion.parse(member.version or "")
-    other_versions = [EtcdVersion.parse(m.version or "") for m in assessment.answering if m is not member]
+    other_versions = [EtcdVersion.parse(m.version or "") for m in assessment.reachable_members if m is not member]
     minors = [(v.major, v.minor) for v in other_versions if v is not None]
     if node_version is None or not minors or (node_version.major, node_version.minor) >= min(minors):
         return ""
@@ -321,54 +342,54 @@ def _too_old(assessment: Assessment, member: MemberAssessment) -> str:
     )
 
 
-def plan_replacement(plan: StepList, candidate: Candidate, lost_files: LostFiles) -> None:
+def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCompanions) -> None:
     """Add the steps that replace the candidate's members one at a time."""
     assessment = plan.assessment
     members = replaced_members(assessment, candidate.target)
     database_bytes = assessment.live_database_bytes
     plan.add(steps.Preflight, node_bytes_needed={member.node: database_bytes + WAL_BYTES for member in members})
-    save_before(plan, members)
-    others = [m for m in assessment.voters if m.verdict.answers and m not in members and m.endpoint]
-    lost_voters = removed_along(assessment, members)
+    snapshot_before_replacement(plan, members)
+    others = [m for m in assessment.voters if m.verdict.is_reachable and m not in members and m.endpoint]
+    lost_voters = lost_voters_to_remove(assessment, members)
     for member in lost_voters:
-        _remove(plan, member, through=others)
-    nodes = api_nodes(assessment, [member.node for member in members])
+        _stop_and_remove(plan, member, through=others)
+    nodes = api_server_nodes(assessment, [member.node for member in members])
     for member in members:
         node = member.node
-        name = member.launched_name
-        joins = joined_members(assessment, member, without=lost_voters)
+        name = member.configured_name
+        joins = initial_cluster_for_join(assessment, member, without=lost_voters)
         if node in nodes:
             why = (
                 "if kube-apiserver keeps running while the local etcd is down, it hangs and prevents the kubelet "
                 "from starting etcd again. API servers on other nodes are not stopped"
             )
             plan.add_on_nodes(steps.FenceWriters, [node], why=why)
-        _remove(plan, member, through=others)
+        _stop_and_remove(plan, member, through=others)
         plan.add_on_nodes(steps.SetDataAside, [node])
         plan.add(steps.AddLearner, member=name, peer_urls=joins[name])
-        if paths := lost_files.put_back_on(node):
-            plan.add_on_nodes(steps.PutCompanions, [node], paths=paths)
+        if paths := lost_files.restorable_paths(node):
+            plan.add_on_nodes(steps.RestoreCompanions, [node], paths=paths)
         if files := lost_files.replaced.get(node):
             plan.add_on_nodes(steps.ReplaceFiles, [node], files=files, snapshot_id=lost_files.snapshot_id)
-            if KUBELET_LOGIN in files:
-                plan.add(steps.ByHand, node=node, instruction=RENEW_KUBELET)
+            if KUBELET_KUBECONFIG in files:
+                plan.add(steps.ManualStep, node=node, instruction=RENEW_KUBELET_HINT)
         plan.add_on_nodes(steps.StartEtcd, [node], why="the member receives all data from the leader", joins=joins)
-        deadline = max(_LEAST_DEADLINE_SECONDS, database_bytes / _SLOWEST_CATCH_UP)
+        deadline = max(_MIN_DEADLINE_SECONDS, database_bytes / _MIN_CATCH_UP_BYTES_PER_SECOND)
         plan.add(steps.PromoteLearner, member=name, peer_urls=joins[name], deadline_seconds=deadline)
         if node in nodes:
             plan.add_on_nodes(steps.LiftFence, [node], why="etcd on this node is serving requests again")
 
-    await_members(plan, others, added=members, deadline_seconds=_LEAST_DEADLINE_SECONDS)
+    await_members(plan, others, added=members, deadline_seconds=_MIN_DEADLINE_SECONDS)
     verify_replaced(plan, members, others=others)
     plan.await_api_servers(nodes)
-    plan.take_snapshot(beside=bool(nodes), why=WHY_SNAPSHOT_AFTER)
+    plan.take_snapshot(in_parallel=bool(nodes), why=SNAPSHOT_AFTER_REPLACEMENT_REASON)
     plan.restart_kubelets(nodes)
     plan.await_nodes(nodes)
 
 
-def save_before(plan: StepList, members: Sequence[MemberAssessment]) -> None:
+def snapshot_before_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> None:
     """Add a snapshot step before the replacement, unless a running member with incorrect data could be its source."""
-    if all(member.verdict.answers or not member.is_connected for member in members):
+    if all(member.verdict.is_reachable or not member.is_connected for member in members):
         plan.take_snapshot(why="fault tolerance is reduced during the replacement, so the cluster is backed up first")
 
 
@@ -381,8 +402,8 @@ def verify_replaced(plan: StepList, members: Sequence[MemberAssessment], *, othe
     plan.verify((*others, *members))
 
 
-def _remove(plan: StepList, member: MemberAssessment, *, through: Sequence[MemberAssessment]) -> None:
-    plan.begin_phase()
+def _stop_and_remove(plan: StepList, member: MemberAssessment, *, through: Sequence[MemberAssessment]) -> None:
+    plan.start_phase()
     if member.node and member.node_state.value is not None:
         plan.add(steps.StopEtcd, node=member.node, why="a removed member must not keep running")
     plan.remove_member(member, through=through)

@@ -18,18 +18,18 @@ from typing import Literal
 from pydantic import AwareDatetime, Field
 
 from etcd_dr.domain.cluster import quorum_size
-from etcd_dr.domain.left_behind import delete_nodes
-from etcd_dr.domain.nodes.surroundings import reset_passwords
+from etcd_dr.domain.nodes.environment import reset_passwords_hint
 from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
-from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry, JournalProgress, RecoveryState
-from etcd_dr.domain.recovery.losses import KeptRecord, Loss
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryState, StepFacts
+from etcd_dr.domain.recovery.losses import Loss, RecoveryRecord
 from etcd_dr.domain.recovery.plan import ExpectedCluster, MemberFact, Plan
 from etcd_dr.domain.recovery.steps import AwaitCluster, StartEtcd, StopEtcd, VerifyCluster
-from etcd_dr.domain.signatures import sign_it_elsewhere
-from etcd_dr.domain.text import count, moment
+from etcd_dr.domain.signatures import sign_elsewhere_hint
+from etcd_dr.domain.stale_state import delete_nodes_hint
+from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.hints import ShellCommand, hint, hint_parts
 
-_TAKES_PART = (MemberVerdict.ANSWERS, MemberVerdict.LEARNER, MemberVerdict.SAID_INTACT)
+_RUNNING_VERDICTS = (MemberVerdict.ANSWERS, MemberVerdict.LEARNER, MemberVerdict.SAID_INTACT)
 """Members with these verdicts are assumed to be running, because they responded or the user started them."""
 _FACT_LABELS = {
     "voters": "voting members",
@@ -48,7 +48,7 @@ _FACT_LABELS = {
 _EVENT_LABELS = {"begun": "started", "intent": "step started", "undo-intent": "undo started"}
 
 
-class PhaseTime(KeptRecord):
+class PhaseTime(RecoveryRecord):
     """The duration of one phase, from the start of its first step to the end of its last step, across all runs."""
 
     phase: int
@@ -56,7 +56,7 @@ class PhaseTime(KeptRecord):
     seconds: float
 
 
-class TimelineEntry(KeptRecord):
+class TimelineEntry(RecoveryRecord):
     at: AwareDatetime
     kind: str
     step: str = ""
@@ -64,7 +64,7 @@ class TimelineEntry(KeptRecord):
     seconds: float | None = None
 
 
-class RecoveryReport(KeptRecord):
+class RecoveryReport(RecoveryRecord):
     """The report of a recovery.
 
     - `ended_at` is None until the recovery has finished or was aborted.
@@ -93,10 +93,10 @@ class RecoveryReport(KeptRecord):
     real_loss_revisions: int | None
     phases: tuple[PhaseTime, ...]
     expected: ExpectedCluster | None
-    verification: Facts
-    kubernetes: Facts = Field(default_factory=dict)
-    snapshot: Facts
-    safety_snapshot: Facts = Field(default_factory=dict)
+    verification: StepFacts
+    kubernetes: StepFacts = Field(default_factory=dict)
+    snapshot: StepFacts
+    safety_snapshot: StepFacts = Field(default_factory=dict)
     set_aside: dict[str, str]
     safety_copies: dict[str, str]
     still_out: tuple[str, ...] = ()
@@ -110,12 +110,14 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     done = [(step, progress.facts.get(step.id, {})) for step in plan.steps if step.id in progress.done]
     safety_step = plan.safety_snapshot_step
     safety_snapshot = next((facts for step, facts in done if step is safety_step and "snapshot_id" in facts), {})
-    facts_by_kind = defaultdict[str, Facts](dict, {step.kind: facts for step, facts in done if step is not safety_step})
+    facts_by_kind = defaultdict[str, StepFacts](
+        dict, {step.kind: facts for step, facts in done if step is not safety_step}
+    )
 
     def by_node(fact: str, *kinds: str) -> dict[str, str]:
         return {step.node: str(facts[fact]) for step, facts in done if step.kind in kinds and facts.get(fact)}
 
-    started_at = progress.begun_at
+    started_at = progress.started_at
     verified_at = _verified_at(plan, entries, progress)
     kubernetes = facts_by_kind["await-nodes"] | facts_by_kind["verify-kubernetes"]
     snapshot = facts_by_kind["take-snapshot"]
@@ -123,10 +125,10 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
     verification = facts_by_kind["verify-cluster"] or facts_by_kind["talos-verify"]
     fetched = facts_by_kind["fetch-snapshot"] | facts_by_kind["fetch-survivor"]
     other_users = str(fetched.get("other_users") or "")
-    unrecovered = still_out(plan) if progress.state is RecoveryState.FINISHED else ()
+    unrecovered = unrecovered_members(plan) if progress.state is RecoveryState.FINISHED else ()
 
     follow_up = [
-        *what_is_left(plan, unrecovered, facts_by_kind["await-cluster"] | verification),
+        *unrecovered_member_advice(plan, unrecovered, facts_by_kind["await-cluster"] | verification),
         *_safety_snapshot_advice(safety_snapshot),
     ]
     follow_up += [
@@ -135,28 +137,30 @@ def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryRepor
         if difference.hinders and difference.after
     ]
     if other_users:
-        follow_up.append(reset_passwords(other_users))
+        follow_up.append(reset_passwords_hint(other_users))
     if snapshot.get("unsigned"):
-        follow_up.append(sign_it_elsewhere(plan.cluster, str(snapshot["snapshot_id"])))
-    follow_up += _left_in_kubernetes(kubernetes)
+        follow_up.append(sign_elsewhere_hint(plan.cluster, str(snapshot["snapshot_id"])))
+    follow_up += _stale_object_advice(kubernetes)
     follow_up += plan.afterwards
 
     return RecoveryReport(
         recovery_id=plan.recovery_id,
         cluster=plan.cluster,
-        way=plan.way.value,
+        way=plan.method.value,
         target=plan.chosen.target,
         state=progress.state.value,
         plan_digest=str(plan.digest),
         made_by=plan.made_by,
         begun_at=started_at,
         verified_at=verified_at,
-        ended_at=progress.ended_at,
+        ended_at=progress.finished_at,
         recovery_seconds=_seconds_between(started_at, verified_at),
         kubernetes_seconds=_seconds_between(started_at, pod_ran_at),
         planned_loss=plan.chosen.loss,
-        real_loss_revisions=_real_loss(plan, fetched.get("revision"), by_node("final_revision", "copy-data")),
-        phases=_phases(plan, entries),
+        real_loss_revisions=_count_discarded_revisions(
+            plan, fetched.get("revision"), by_node("final_revision", "copy-data")
+        ),
+        phases=_phase_times(plan, entries),
         expected=plan.expected,
         verification=verification,
         kubernetes=kubernetes,
@@ -191,7 +195,7 @@ def _verified_at(plan: Plan, entries: Sequence[JournalEntry], progress: JournalP
     return None
 
 
-def _real_loss(plan: Plan, source_revision: object, final_revisions: Mapping[str, str]) -> int | None:
+def _count_discarded_revisions(plan: Plan, source_revision: object, final_revisions: Mapping[str, str]) -> int | None:
     """Return the number of discarded revisions. `final_revisions` has each node's revision after etcd was stopped."""
     planned = plan.chosen.loss.revisions
     if planned is None or not isinstance(source_revision, int):
@@ -205,7 +209,7 @@ def _real_loss(plan: Plan, source_revision: object, final_revisions: Mapping[str
     return max(planned, max(int(final_revisions[node]) for node in serving) - source_revision)
 
 
-def _safety_snapshot_advice(snapshot: Facts) -> Iterator[str]:
+def _safety_snapshot_advice(snapshot: StepFacts) -> Iterator[str]:
     if not snapshot:
         return
     snapshot_id = snapshot["snapshot_id"]
@@ -221,7 +225,7 @@ def _safety_snapshot_advice(snapshot: Facts) -> Iterator[str]:
     )
 
 
-def _phases(plan: Plan, entries: Sequence[JournalEntry]) -> tuple[PhaseTime, ...]:
+def _phase_times(plan: Plan, entries: Sequence[JournalEntry]) -> tuple[PhaseTime, ...]:
     phases = []
     for phase in dict.fromkeys(step.phase for step in plan.steps):
         kinds = {step.id: step.kind for step in plan.steps if step.phase == phase}
@@ -233,19 +237,19 @@ def _phases(plan: Plan, entries: Sequence[JournalEntry]) -> tuple[PhaseTime, ...
     return tuple(phases)
 
 
-def _left_in_kubernetes(facts: Facts) -> Iterator[str]:
+def _stale_object_advice(facts: StepFacts) -> Iterator[str]:
     """Yield advice about restored Node objects and webhooks whose machines or services may no longer exist."""
     if unresponsive_nodes := facts.get("silent_nodes"):
         yield hint(
             f"These nodes have not reported their status since the recovery: {unresponsive_nodes}.",
             "If a machine is permanently gone, delete its Node object:",
-            delete_nodes(),
+            delete_nodes_hint(),
         )
     if blocking_webhooks := facts.get("closed_webhooks"):
         yield str(blocking_webhooks)
 
 
-def still_out(plan: Plan) -> tuple[MemberFact, ...]:
+def unrecovered_members(plan: Plan) -> tuple[MemberFact, ...]:
     """Return the members that the plan does not recover, including configured nodes that have no member."""
     names = set[str]()
     nodes = {member.node for member in plan.expected.members} if plan.expected else set[str]()
@@ -261,10 +265,12 @@ def still_out(plan: Plan) -> tuple[MemberFact, ...]:
         return tuple(m for m in plan.facts.members if m.node and m.node not in nodes)
     stopped = {step.node for step in plan.steps if isinstance(step, StopEtcd)}
     others = (m for m in plan.facts.members if m.name not in names and m.node not in nodes)
-    return tuple(m for m in others if m.verdict not in _TAKES_PART or m.node in stopped)
+    return tuple(m for m in others if m.verdict not in _RUNNING_VERDICTS or m.node in stopped)
 
 
-def what_is_left(plan: Plan, unrecovered: Sequence[MemberFact], cluster_facts: Facts) -> tuple[str, ...]:
+def unrecovered_member_advice(
+    plan: Plan, unrecovered: Sequence[MemberFact], cluster_facts: StepFacts
+) -> tuple[str, ...]:
     """Return advice that lists the unrecovered members, the fault tolerance and the next command.
 
     `cluster_facts` was recorded when the cluster became ready. The result is empty if all members were recovered.
@@ -277,7 +283,7 @@ def what_is_left(plan: Plan, unrecovered: Sequence[MemberFact], cluster_facts: F
     voters = cluster_facts.get("voters")
     if isinstance(members, int) and isinstance(voters, int):
         spare = max(0, members - quorum_size(voters))
-        failures = count(spare, "more failure")
+        failures = format_count(spare, "more failure")
         tolerance = (
             f" Voting members available: {members} of {voters}. The cluster "
             f"{f'can tolerate {failures}' if spare else 'cannot tolerate another failure'}."
@@ -308,15 +314,15 @@ def _markdown_item(text: str) -> str:
 def report_markdown(report: RecoveryReport) -> str:
     sections = [
         f"# Recovery {report.recovery_id} of cluster {report.cluster}",
-        _summary(report),
+        _format_summary(report),
         "## Phases\n\n| Phase | Seconds |\n| --- | ---: |\n"
         + "\n".join(f"| {phase.title} | {phase.seconds:.1f} |" for phase in report.phases),
-        _table("## Verification", report.verification),
-        _table("## Kubernetes", report.kubernetes),
-        _table("## Safety snapshot of the discarded data", report.safety_snapshot),
-        _table("## Snapshot after the recovery", report.snapshot),
-        _table("## Old data directories (moved aside)", dict(report.set_aside)),
-        _table("## Safety copies", dict(report.safety_copies)),
+        _format_table("## Verification", report.verification),
+        _format_table("## Kubernetes", report.kubernetes),
+        _format_table("## Safety snapshot of the discarded data", report.safety_snapshot),
+        _format_table("## Snapshot after the recovery", report.snapshot),
+        _format_table("## Old data directories (moved aside)", dict(report.set_aside)),
+        _format_table("## Safety copies", dict(report.safety_copies)),
         "\n".join(
             ["## Remaining manual steps\n", *map(_markdown_item, report.afterwards)] if report.afterwards else []
         ),
@@ -326,7 +332,7 @@ def report_markdown(report: RecoveryReport) -> str:
     return "\n\n".join(section for section in sections if section) + "\n"
 
 
-def _summary(report: RecoveryReport) -> str:
+def _format_summary(report: RecoveryReport) -> str:
     seconds = f"{report.recovery_seconds:.1f} s" if report.recovery_seconds is not None else "not verified"
     ids = ""
     kubernetes = ""
@@ -335,7 +341,7 @@ def _summary(report: RecoveryReport) -> str:
     if report.expected is not None:
         members = ", ".join(f"{member.name} {member.id}" for member in report.expected.members)
         ids = f"- New cluster ID: {report.expected.cluster_id} (members: {members})\n"
-    finished = f" at {moment(report.ended_at)}" if report.ended_at is not None else ""
+    finished = f" at {format_timestamp(report.ended_at)}" if report.ended_at is not None else ""
     unrecovered = f" (not yet recovered: {', '.join(report.still_out)})" if report.still_out else ""
     state = report.state.replace("under-way", "in progress")
     method_line = f"- Method: {report.way} {report.target}".rstrip()
@@ -345,18 +351,18 @@ def _summary(report: RecoveryReport) -> str:
         f"- Recovery time (from confirmation to verification): {seconds}\n"
         f"{kubernetes}"
         f"- Expected data loss: {report.planned_loss.label}\n"
-        f"- Actual data loss: {found_loss(report) or 'unknown'}\n"
+        f"- Actual data loss: {format_actual_loss(report) or 'unknown'}\n"
         f"{ids}"
         f"- Plan: {report.plan_digest}, created by {report.made_by}"
     )
 
 
-def found_loss(report: RecoveryReport) -> str:
+def format_actual_loss(report: RecoveryReport) -> str:
     """Return the measured loss as text, or an empty string if it is unknown."""
-    return "" if report.real_loss_revisions is None else count(report.real_loss_revisions, "revision")
+    return "" if report.real_loss_revisions is None else format_count(report.real_loss_revisions, "revision")
 
 
-def _table(title: str, facts: Facts | dict[str, str]) -> str:
+def _format_table(title: str, facts: StepFacts | dict[str, str]) -> str:
     rows = "\n".join(
         f"| {_FACT_LABELS.get(name) or name.replace('_', ' ')} | {value} |"
         for name, value in facts.items()

@@ -18,34 +18,34 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 
-from etcd_dr.domain.cluster import id_text, quorum_size
-from etcd_dr.domain.health.faults import FAULTS, has_only_its_log
+from etcd_dr.domain.cluster import format_etcd_id, quorum_size
+from etcd_dr.domain.health.faults import FAULTS, has_only_wal
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.probes import cautious_defragmentation_seconds
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus, cause_label
-from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, NodeEffect, Terms, Way
-from etcd_dr.domain.recovery.histories import history_text
+from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Candidate, NodeEffect, Preconditions, RecoveryMethod
+from etcd_dr.domain.recovery.histories import describe_histories
 from etcd_dr.domain.recovery.losses import NO_LOSS, Loss
-from etcd_dr.domain.recovery.plan import api_nodes
+from etcd_dr.domain.recovery.plan import api_server_nodes
 from etcd_dr.domain.recovery.problems import combine_problems
-from etcd_dr.domain.recovery.step_list import WHY_NO_PAUSE, StepList
-from etcd_dr.domain.snapshots.restore_rates import Rates
-from etcd_dr.domain.text import count, for_count
+from etcd_dr.domain.recovery.step_list import KUBELET_BACKOFF_REASON, StepList
+from etcd_dr.domain.snapshots.restore_rates import RestoreRates
+from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 
-WHY_FALSE_ALARM = (
+FALSE_ALARM_REASON = (
     "the alarm is a false positive, because the member has the same hash as the majority of the members "
     "(etcd-io/etcd#18274)"
 )
-WHY_SAVED_FIRST = "the recovered data should be backed up immediately"
-_WHY_NO_VOTE = (
+IMMEDIATE_SNAPSHOT_REASON = "the recovered data should be backed up immediately"
+_STOP_WIPED_VOTER_REASON = (
     "this member has lost its data, so etcd-dr stops it to keep it from voting. The member can rejoin after the "
     "other members regain quorum"
 )
 _START_DEADLINE_SECONDS = 180.0
-_ONLY_HISTORY = Loss(
+_COMPACTION_LOSS = Loss(
     seconds=0.0,
     revisions=0,
     keys=0,
@@ -54,7 +54,7 @@ _ONLY_HISTORY = Loss(
 )
 
 
-def nothing(assessment: Assessment) -> Candidate:
+def no_action_candidate(assessment: Assessment) -> Candidate:
     """Return the candidate that leaves the cluster unchanged."""
     affected: dict[str, list[MemberAssessment]] = {}
     for member in assessment.members:
@@ -62,57 +62,57 @@ def nothing(assessment: Assessment) -> Candidate:
         if not is_running_well or member.cause not in (Cause.NONE, Cause.LEARNER_BEHIND):
             affected.setdefault(cause_label(member.cause) or member.verdict.label, []).append(member)
     problems = [
-        f"{_names(members)} {for_count(len(members), 'needs', 'need')} attention ({problem})"
+        f"{_join_names(members)} {singular_or_plural(len(members), 'needs', 'need')} attention ({problem})"
         for problem, members in affected.items()
     ]
     problems += [f"the {kind} alarm is active" for kind in assessment.alarms]
 
-    obstacle = assessment.two_clusters  # Checked first, because both clusters may have quorum.
-    if not obstacle and not assessment.is_held:
-        obstacle = assessment.blinded or f"the cluster does not have quorum; {assessment.reason}"
+    obstacle = assessment.split_brain_problem  # Checked first, because both clusters may have quorum.
+    if not obstacle and not assessment.has_quorum:
+        obstacle = assessment.access_problem or f"the cluster does not have quorum; {assessment.reason}"
     return Candidate(
-        way=Way.NOTHING,
+        way=RecoveryMethod.NOTHING,
         summary="do nothing, because the cluster is available",
         reasons=(assessment.reason,),
-        obstacle=obstacle or assessment.dispute or "; ".join(problems),
+        obstacle=obstacle or assessment.data_conflict or "; ".join(problems),
         loss=NO_LOSS,
         expected_seconds=0.0,
     )
 
 
-def start(assessment: Assessment, rates: Rates) -> Candidate:
+def start_candidate(assessment: Assessment, rates: RestoreRates) -> Candidate:
     """Return the candidate that starts the stopped members, or waits for them if they are already running."""
-    members = startable(assessment)
-    history = history_text(assessment)
+    members = startable_members(assessment)
+    history = describe_histories(assessment)
     added = [m for m in assessment.members if m.verdict is MemberVerdict.NEVER_STARTED]
     manually_started = [m for m in assessment.members if m.verdict is MemberVerdict.SAID_INTACT]
     manually_started += [m for m in added if not m.node]
-    terms = _start_terms(assessment, members, manually_started)
+    terms = _check_start_preconditions(assessment, members, manually_started)
     summary = "wait for the members to reconnect"
-    if terms.needs:  # The user must confirm that the uninspected members are intact.
-        uninspected = [m for m in assessment.voters if f"--intact {m.name}" in terms.needs]
-        summary = f"start {_names([*members, *manually_started, *uninspected])} if the data is intact"
+    if terms.required_flags:  # The user must confirm that the uninspected members are intact.
+        uninspected = [m for m in assessment.voters if f"--intact {m.name}" in terms.required_flags]
+        summary = f"start {_join_names([*members, *manually_started, *uninspected])} if the data is intact"
     elif members or manually_started:
-        wal_only = [m for m in members if has_only_its_log(m.data)]
+        wal_only = [m for m in members if has_only_wal(m.data)]
         with_data = [m for m in (*members, *manually_started) if m not in added and m not in wal_only]
         actions = []
         if with_data:
-            actions.append(f"start {_names(with_data)} with the existing data")
+            actions.append(f"start {_join_names(with_data)} with the existing data")
         if wal_only:
             actions.append(
-                f"start {_names(wal_only)} so that etcd can try to recreate the missing database from the WAL"
+                f"start {_join_names(wal_only)} so that etcd can try to recreate the missing database from the WAL"
             )
         if added:
-            actions.append(f"start {_names(added)} for the first time to join the cluster")
+            actions.append(f"start {_join_names(added)} for the first time to join the cluster")
         summary = ", and ".join(actions)
-    start_etcd = platform_named(assessment.platform).start_etcd
+    start_etcd = get_platform(assessment.platform).start_etcd
     return Candidate(
-        **terms.fields(),
-        way=Way.START,
+        **terms.candidate_fields(),
+        way=RecoveryMethod.START,
         target=",".join(m.name for m in members),
         summary=summary,
         reasons=(*(m.evidence[-1] for m in members if m.evidence), *([history] if history else [])),
-        loss=_ONLY_HISTORY if _is_full(assessment, members) else NO_LOSS,
+        loss=_COMPACTION_LOSS if _has_reached_quota(assessment, members) else NO_LOSS,
         expected_seconds=rates.serve_seconds(keys=None),
         effects=(
             *(
@@ -121,12 +121,12 @@ def start(assessment: Assessment, rates: Rates) -> Candidate:
                     effect="stop etcd to keep this member from voting, because it has lost its data. It can rejoin "
                     "after the other members regain quorum",
                 )
-                for m in _forgetful(assessment)
+                for m in _running_wiped_voters(assessment)
             ),
             *(NodeEffect(node=m.node, effect=_start_effect(assessment, m)) for m in members),
         ),
         manual_steps=tuple(
-            _start_added(assessment, m, is_only_one=len(added) == 1)
+            _first_start_instruction(assessment, m, is_only_new_member=len(added) == 1)
             if m in added
             else hint(f"{m.node or m.name}: Start etcd:", ShellCommand(start_etcd))
             for m in manually_started
@@ -134,25 +134,25 @@ def start(assessment: Assessment, rates: Rates) -> Candidate:
     )
 
 
-def _start_added(assessment: Assessment, member: MemberAssessment, *, is_only_one: bool) -> str:
+def _first_start_instruction(assessment: Assessment, member: MemberAssessment, *, is_only_new_member: bool) -> str:
     """Return the manual step for a member that was added but never started and has no configured node."""
     order_advice = (
         ""
-        if is_only_one
+        if is_only_new_member
         else (
             "Start new members one at a time, and wait for each to join. New members that start together wait "
             "for each other indefinitely."
         )
     )
-    if assessment.is_held:
-        remove = platform_named(assessment.platform).remove_member(id_text(member.id or 0))
+    if assessment.has_quorum:
+        remove = get_platform(assessment.platform).remove_member(format_etcd_id(member.id or 0))
         if_mistyped = hint(
             "If the peer URL was mistyped and no such machine exists, remove the member:",
-            ShellCommand(assessment.pasted(remove, member)),
+            ShellCommand(assessment.format_command(remove, member)),
         )
     else:
         voters = assessment.voters
-        remaining = [m for m in voters if m is not member and not m.verdict.is_lost_for_good]
+        remaining = [m for m in voters if m is not member and not m.verdict.is_permanently_lost]
         outcome = (
             (
                 "The cluster cannot reach quorum without this member. The following command creates a plan to "
@@ -174,40 +174,40 @@ def _start_added(assessment: Assessment, member: MemberAssessment, *, is_only_on
     )
 
 
-def _forgetful(assessment: Assessment) -> list[MemberAssessment]:
+def _running_wiped_voters(assessment: Assessment) -> list[MemberAssessment]:
     """Return the voters that have lost their data but are running and waiting for quorum."""
-    if assessment.is_held:
+    if assessment.has_quorum:
         return []
-    return [m for m in assessment.voters if m.node and m.verdict is MemberVerdict.WIPED and m.is_silent]
+    return [m for m in assessment.voters if m.node and m.verdict is MemberVerdict.WIPED and m.is_unresponsive]
 
 
-def startable(assessment: Assessment, *, after: Cause = Cause.NONE) -> list[MemberAssessment]:
+def startable_members(assessment: Assessment, *, fixed_cause: Cause = Cause.NONE) -> list[MemberAssessment]:
     """Return the members that a plan can start, assuming that `fixed_cause` has been fixed.
 
     These members have a reachable node. They are either stopped with intact data, or were added but never started.
     """
-    has_quorum = assessment.is_held
+    has_quorum = assessment.has_quorum
 
     def can_start(member: MemberAssessment) -> bool:
         if member.verdict is MemberVerdict.NEVER_STARTED:
-            return member.launch is not None and not member.launch.problem and member.cause in (Cause.NONE, after)
-        requires_repair = _is_by_hand(member.cause) or (has_quorum and member.cause is Cause.ADDRESS_CHANGED)
-        is_unblocked = member.cause is after if requires_repair else member.launch is not None
+            return member.launch is not None and not member.launch.problem and member.cause in (Cause.NONE, fixed_cause)
+        requires_repair = _requires_manual_fix(member.cause) or (has_quorum and member.cause is Cause.ADDRESS_CHANGED)
+        is_unblocked = member.cause is fixed_cause if requires_repair else member.launch is not None
         return member.verdict is MemberVerdict.DOWN and is_unblocked
 
     return [member for member in assessment.members if member.node and can_start(member)]
 
 
-def _is_by_hand(cause: Cause) -> bool:
-    return cause in FAULTS and bool(FAULTS[cause].by_hand)
+def _requires_manual_fix(cause: Cause) -> bool:
+    return cause in FAULTS and bool(FAULTS[cause].manual_step)
 
 
-def _is_full(assessment: Assessment, started: Sequence[MemberAssessment]) -> bool:
+def _has_reached_quota(assessment: Assessment, started: Sequence[MemberAssessment]) -> bool:
     """Return whether the database of a running member or of a member in `started` has reached its quota."""
     return "NOSPACE" in assessment.alarms or any(member.cause is Cause.NO_SPACE for member in started)
 
 
-def _held_back(assessment: Assessment) -> list[MemberAssessment]:
+def _members_needing_manual_fix(assessment: Assessment) -> list[MemberAssessment]:
     """Return the members with a fault that only the user can fix, including members that are still running.
 
     A member with an expired certificate keeps working until it must reconnect. `--force-new-cluster` harms the other
@@ -216,28 +216,28 @@ def _held_back(assessment: Assessment) -> list[MemberAssessment]:
     return [
         m
         for m in assessment.members
-        if _is_by_hand(m.cause) and (m.cause is Cause.FORCES_NEW_CLUSTER or not m.verdict.is_lost_for_good)
+        if _requires_manual_fix(m.cause) and (m.cause is Cause.FORCES_NEW_CLUSTER or not m.verdict.is_permanently_lost)
     ]
 
 
 def _start_effect(assessment: Assessment, member: MemberAssessment) -> str:
     if member.verdict is MemberVerdict.NEVER_STARTED:
         return "start etcd for the first time. The member joins the cluster and replicates all data from the leader"
-    if member.is_silent:
+    if member.is_unresponsive:
         return hint(
             "wait for etcd, which is running but not responding",
             "It may be waiting for quorum. If it still hangs after the other members are up, restart it manually:",
-            ShellCommand(assessment.pasted(platform_named(assessment.platform).restart_etcd, member)),
+            ShellCommand(assessment.format_command(get_platform(assessment.platform).restart_etcd, member)),
         )
     return "start etcd with its existing data"
 
 
-def _start_terms(
+def _check_start_preconditions(
     assessment: Assessment, members: Sequence[MemberAssessment], manually_started: Sequence[MemberAssessment]
-) -> Terms:
-    if assessment.blinded:
-        return Terms(assessment.blinded)
-    needs_repair = _held_back(assessment)
+) -> Preconditions:
+    if assessment.access_problem:
+        return Preconditions(assessment.access_problem)
+    needs_repair = _members_needing_manual_fix(assessment)
     unknown = [m for m in assessment.voters if m.verdict is MemberVerdict.UNKNOWN]
     uninspected = [m for m in unknown if m.node_state.value is None]
     # These problems, such as a moved manifest, prevent a member from starting even though its node is reachable.
@@ -249,49 +249,49 @@ def _start_terms(
         for m in unknown
         if (state := m.node_state.value) is not None
     )
-    confirm_intact = Terms(
-        needs=tuple(f"--intact {m.name}" for m in uninspected),
-        because=(
-            f"cannot inspect {_names(uninspected)}. If the member data is intact, you can start etcd without data loss",
+    confirm_intact = Preconditions(
+        required_flags=tuple(f"--intact {m.name}" for m in uninspected),
+        flag_reasons=(
+            f"cannot inspect {_join_names(uninspected)}. If the member data is intact, you can start etcd without data loss",
         ),
     )
 
-    if assessment.is_held:
+    if assessment.has_quorum:
         if members or manually_started:
-            return NO_TERMS
+            return NO_PRECONDITIONS
         down = [m for m in needs_repair if m.verdict is MemberVerdict.DOWN]
-        reason = f"{_names(down)} must be repaired before etcd is started (use --method repair)" if down else ""
+        reason = f"{_join_names(down)} must be repaired before etcd is started (use --method repair)" if down else ""
         return (
             confirm_intact
             if uninspected
-            else Terms(launch_problems or reason or "there is no stopped member with usable data")
+            else Preconditions(launch_problems or reason or "there is no stopped member with usable data")
         )
 
-    responding = [m for m in assessment.answering if m not in needs_repair]
+    responding = [m for m in assessment.reachable_members if m not in needs_repair]
     could_vote = sum(m.is_voter for m in (*responding, *members, *manually_started))
     needed = quorum_size(len(assessment.voters))
     if assessment.voters and could_vote >= needed:
-        return Terms(assessment.reason) if assessment.quorum is QuorumStatus.LOST_FOR_GOOD else NO_TERMS
+        return Preconditions(assessment.reason) if assessment.quorum is QuorumStatus.LOST_FOR_GOOD else NO_PRECONDITIONS
     if uninspected and could_vote + len(uninspected) >= needed:
         return confirm_intact
     if launch_problems and could_vote + len(unknown) >= needed:
-        return Terms(launch_problems)
-    return Terms(
-        f"{could_vote} of {count(len(assessment.voters), 'voting member')} would be running, but quorum "
+        return Preconditions(launch_problems)
+    return Preconditions(
+        f"{could_vote} of {format_count(len(assessment.voters), 'voting member')} would be running, but quorum "
         f"requires {needed}"
     )
 
 
-def repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
+def repair_candidates(assessment: Assessment, rates: RestoreRates) -> Iterator[Candidate]:
     """Yield a repair candidate for each detected fault, or a single blocked candidate if there are no faults."""
     candidates = [
         *alarm_repairs(assessment, rates),
         *_address_repairs(assessment, rates),
-        *_repairs_by_hand(assessment),
+        *_manual_repairs(assessment),
     ]
     yield from candidates or [
         Candidate(
-            way=Way.REPAIR,
+            way=RecoveryMethod.REPAIR,
             summary="fix the problem that prevents members from running",
             obstacle="no repairable problem was found (checked certificates, disk space, quota and manifests)",
             loss=NO_LOSS,
@@ -299,22 +299,22 @@ def repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
     ]
 
 
-def alarm_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
+def alarm_repairs(assessment: Assessment, rates: RestoreRates) -> Iterator[Candidate]:
     """Yield a repair candidate for each alarm that can be disarmed."""
-    has_quorum = assessment.is_held
-    responding = assessment.answering
+    has_quorum = assessment.has_quorum
+    responding = assessment.reachable_members
     obstacle = "" if has_quorum else "disarming an alarm requires quorum"
     if "NOSPACE" in assessment.alarms:
         database_bytes = sum(m.database_bytes or 0 for m in responding)
         warnings = _probe_warnings(responding)
         yield Candidate(
-            way=Way.REPAIR,
+            way=RecoveryMethod.REPAIR,
             target=Cause.NO_SPACE.value,
             summary="free database space: compact, defragment each member in turn, and disarm the NOSPACE alarm",
             reasons=("the database has reached its quota, so etcd rejects all writes", *warnings),
             warnings=warnings,
             obstacle=obstacle,
-            loss=_ONLY_HISTORY,
+            loss=_COMPACTION_LOSS,
             expected_seconds=database_bytes / rates.defragment_bytes_per_second + rates.election_seconds,
             effects=tuple(
                 NodeEffect(
@@ -328,11 +328,11 @@ def alarm_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
     alarmed = [m for m in responding if "CORRUPT" in m.alarms]
     if alarmed and all(m.cause is Cause.FALSE_CORRUPT for m in alarmed):
         yield Candidate(
-            way=Way.REPAIR,
+            way=RecoveryMethod.REPAIR,
             target=Cause.FALSE_CORRUPT.value,
             summary="disarm the false CORRUPT alarm",
             reasons=tuple(m.evidence[-1] for m in alarmed),
-            obstacle=obstacle or assessment.dispute,
+            obstacle=obstacle or assessment.data_conflict,
             loss=NO_LOSS,
             expected_seconds=rates.election_seconds,
         )
@@ -356,22 +356,22 @@ def _probe_warnings(members: Sequence[MemberAssessment]) -> tuple[str, ...]:
     return ()
 
 
-def _moved(assessment: Assessment) -> list[MemberAssessment]:
+def _voters_with_new_address(assessment: Assessment) -> list[MemberAssessment]:
     """Return the voters whose address has changed and can be updated in the member list."""
     return [
         member
         for member in assessment.voters
-        if member.cause is Cause.ADDRESS_CHANGED and member.id is not None and not member.verdict.is_lost_for_good
+        if member.cause is Cause.ADDRESS_CHANGED and member.id is not None and not member.verdict.is_permanently_lost
     ]
 
 
-def _address_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate]:
-    if moved := _moved(assessment):
-        has_quorum = assessment.is_held
+def _address_repairs(assessment: Assessment, rates: RestoreRates) -> Iterator[Candidate]:
+    if moved := _voters_with_new_address(assessment):
+        has_quorum = assessment.has_quorum
         yield Candidate(
-            way=Way.REPAIR,
+            way=RecoveryMethod.REPAIR,
             target=Cause.ADDRESS_CHANGED.value,
-            summary=f"update the peer URL of {_names(moved)} in the member list",
+            summary=f"update the peer URL of {_join_names(moved)} in the member list",
             reasons=tuple(member.evidence[-1] for member in moved),
             obstacle="" if has_quorum else "updating the member list requires quorum",
             loss=NO_LOSS,
@@ -379,67 +379,69 @@ def _address_repairs(assessment: Assessment, rates: Rates) -> Iterator[Candidate
         )
 
 
-def _repairs_by_hand(assessment: Assessment) -> Iterator[Candidate]:
-    needs_repair = _held_back(assessment)
+def _manual_repairs(assessment: Assessment) -> Iterator[Candidate]:
+    needs_repair = _members_needing_manual_fix(assessment)
     voters = assessment.voters
     available = sum(m.verdict.may_vote_again for m in voters)
     needed = quorum_size(len(voters))
-    obstacle = assessment.blinded
-    if not obstacle and not assessment.is_held and available < needed:
+    obstacle = assessment.access_problem
+    if not obstacle and not assessment.has_quorum and available < needed:
         obstacle = (
-            f"{available} of {count(len(voters), 'voting member')} would be running after the repair, but quorum "
+            f"{available} of {format_count(len(voters), 'voting member')} would be running after the repair, but quorum "
             f"requires {needed}"
         )
     for cause in dict.fromkeys(m.cause for m in needs_repair):
         members = [m for m in needs_repair if m.cause is cause]
         yield Candidate(
-            way=Way.REPAIR,
+            way=RecoveryMethod.REPAIR,
             target=cause.value,
-            summary=f"repair {_names(members)} ({cause_label(cause)}), then start the stopped members",
+            summary=f"repair {_join_names(members)} ({cause_label(cause)}), then start the stopped members",
             reasons=tuple(m.evidence[-1] for m in members if m.evidence),
             obstacle=obstacle,
             loss=NO_LOSS,
             effects=tuple(NodeEffect(node=m.node, effect="start etcd if it is not running") for m in members if m.node),
-            manual_steps=tuple(f"{m.node or m.name}: {_instruction(assessment, m)}" for m in members),
+            manual_steps=tuple(f"{m.node or m.name}: {_repair_instruction(assessment, m)}" for m in members),
         )
 
 
-def _instruction(assessment: Assessment, member: MemberAssessment) -> str:
+def _repair_instruction(assessment: Assessment, member: MemberAssessment) -> str:
     """Return the platform-specific instructions for fixing the member's fault manually."""
-    platform = platform_named(assessment.platform)
+    platform = get_platform(assessment.platform)
     launch = member.launch
     facts = {
         "platform": platform,
         "place": launch.forces_new_cluster if launch else "the etcd flags",
         "directory": member.data.directory if member.data else "DATA_DIR",
     }
-    instruction = fill_hint(FAULTS[member.cause].by_hand, facts)
-    if member.cause is Cause.FORCES_NEW_CLUSTER and platform.reload:
-        return hint(instruction, "Then reload the settings:", ShellCommand(platform.reload))
+    instruction = fill_hint(FAULTS[member.cause].manual_step, facts)
+    if member.cause is Cause.FORCES_NEW_CLUSTER and platform.reload_command:
+        return hint(instruction, "Then reload the settings:", ShellCommand(platform.reload_command))
     return instruction
 
 
-def _names(members: Sequence[MemberAssessment]) -> str:
+def _join_names(members: Sequence[MemberAssessment]) -> str:
     return ", ".join(member.name for member in members)
 
 
 def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
     """Add the steps that fix the candidate's fault, if any, and start the stopped members that have their data."""
     assessment = plan.assessment
-    cause = Cause(candidate.target) if candidate.way is Way.REPAIR else Cause.NONE
+    cause = Cause(candidate.target) if candidate.way is RecoveryMethod.REPAIR else Cause.NONE
     plan.add(steps.Preflight)
     if cause is Cause.NO_SPACE:
-        plan.make_room(assessment.answering)
+        plan.clear_nospace_alarm(assessment.reachable_members)
     if cause is Cause.ADDRESS_CHANGED:
-        for member in _moved(assessment):
+        for member in _voters_with_new_address(assessment):
             urls = member.launch.peer_urls if member.launch is not None else ()
-            plan.add(steps.UpdatePeerUrls, member=member.name, member_id=id_text(member.id or 0), peer_urls=urls)
+            plan.add(steps.UpdatePeerUrls, member=member.name, member_id=format_etcd_id(member.id or 0), peer_urls=urls)
     if cause is Cause.FALSE_CORRUPT:
-        plan.disarm(("CORRUPT",), through=assessment.answering, why=WHY_FALSE_ALARM)
-    plan.add_by_hand(candidate.manual_steps)
-    plan.add_on_nodes(steps.StopEtcd, [member.node for member in _forgetful(assessment)], why=_WHY_NO_VOTE)
-    plan.begin_phase()
-    started = startable(assessment, after=cause) if assessment.server is None else []
+        plan.disarm(("CORRUPT",), through=assessment.reachable_members, why=FALSE_ALARM_REASON)
+    plan.add_manual_steps(candidate.manual_steps)
+    plan.add_on_nodes(
+        steps.StopEtcd, [member.node for member in _running_wiped_voters(assessment)], why=_STOP_WIPED_VOTER_REASON
+    )
+    plan.start_phase()
+    started = startable_members(assessment, fixed_cause=cause) if assessment.server is None else []
     added = [m for m in started if m.verdict is MemberVerdict.NEVER_STARTED]
     for member in started:
         if member not in added:
@@ -448,47 +450,51 @@ def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
                 f"{'the earlier steps fix the cause of the failure' if cause else 'etcd only needs to be started'}"
             )
             wait_reason = "etcd is already running but not responding, so the recovery waits for it"
-            plan.add(steps.StartEtcd, node=member.node, why=wait_reason if member.is_silent else start_reason)
+            plan.add(steps.StartEtcd, node=member.node, why=wait_reason if member.is_unresponsive else start_reason)
     for previous, member in zip((None, *added), added, strict=False):
         if previous is not None:
             plan.add(steps.AwaitJoined, node=previous.node)
-        plan.begin_phase()
-        joins = joined_members(assessment, member)
+        plan.start_phase()
+        joins = initial_cluster_for_join(assessment, member)
         plan.add(
             steps.StartEtcd, node=member.node, joins=joins, why="the member was added to the cluster but never started"
         )
     running = (
-        m for m in assessment.voters if m.verdict.answers or m.verdict is MemberVerdict.SAID_INTACT or m in started
+        m for m in assessment.voters if m.verdict.is_reachable or m.verdict is MemberVerdict.SAID_INTACT or m in started
     )
     serving = [m for m in running if m.endpoint]
     await_members(plan, serving, deadline_seconds=_START_DEADLINE_SECONDS)
-    make_room_after_start(plan, started, serving, is_made=cause is Cause.NO_SPACE)
+    free_space_after_start(plan, started, serving, is_space_freed=cause is Cause.NO_SPACE)
     plan.verify(serving)
-    without_etcd = started if assessment.is_held else serving
-    nodes = api_nodes(assessment, [member.node for member in without_etcd])
-    plan.restart_kubelets(nodes, why=WHY_NO_PAUSE)
+    without_etcd = started if assessment.has_quorum else serving
+    nodes = api_server_nodes(assessment, [member.node for member in without_etcd])
+    plan.restart_kubelets(nodes, why=KUBELET_BACKOFF_REASON)
     plan.await_api_servers(nodes)
-    plan.take_snapshot(beside=bool(nodes), why=WHY_SAVED_FIRST)
-    plan.try_out(api_nodes(assessment, [member.node for member in serving]))
+    plan.take_snapshot(in_parallel=bool(nodes), why=IMMEDIATE_SNAPSHOT_REASON)
+    plan.verify_kubernetes(api_server_nodes(assessment, [member.node for member in serving]))
 
 
-def make_room_after_start(
-    plan: StepList, started: Sequence[MemberAssessment], serving: Sequence[MemberAssessment], *, is_made: bool = False
+def free_space_after_start(
+    plan: StepList,
+    started: Sequence[MemberAssessment],
+    serving: Sequence[MemberAssessment],
+    *,
+    is_space_freed: bool = False,
 ) -> None:
     """Add steps that clear the NOSPACE alarm if the cluster or a newly started member has reached its quota.
 
     `is_space_freed` means that earlier steps already free space on the members that were running.
     """
     assessment = plan.assessment
-    if not _is_full(assessment, started):
+    if not _has_reached_quota(assessment, started):
         return
-    if not is_made and (not assessment.is_held or "NOSPACE" in assessment.alarms):
-        plan.make_room(serving)
+    if not is_space_freed and (not assessment.has_quorum or "NOSPACE" in assessment.alarms):
+        plan.clear_nospace_alarm(serving)
     elif started:
-        plan.make_room(started, is_compacted=True)
+        plan.clear_nospace_alarm(started, is_compacted=True)
 
 
-def joined_members(
+def initial_cluster_for_join(
     assessment: Assessment, member: MemberAssessment, *, without: Collection[MemberAssessment] = ()
 ) -> dict[str, tuple[str, ...]]:
     """Return the `--initial-cluster` entries for a joining member, as a mapping from member name to peer URLs.
@@ -499,10 +505,10 @@ def joined_members(
     Duplicate names get a suffix, because etcd treats entries with the same name as one member. This is safe, because
     etcd validates only the URLs (server/etcdserver/api/membership, ValidateClusterAndAssignIDs).
     """
-    joining_name = member.launched_name
+    joining_name = member.configured_name
     peer_urls = member.launch.peer_urls if member.launch is not None and member.launch.peer_urls else member.peer_urls
     others = {
-        m.name if m.name != joining_name else f"{m.name}-{id_text(m.id)}": m.peer_urls
+        m.name if m.name != joining_name else f"{m.name}-{format_etcd_id(m.id)}": m.peer_urls
         for m in assessment.members
         if m.id is not None and m.name != member.name and m not in without
     }
@@ -521,8 +527,8 @@ def await_members(
     plan.add(
         steps.AwaitCluster,
         endpoints=[member.endpoint for member in (*serving, *added) if member.endpoint],
-        cluster_id=None if cluster_id is None else id_text(cluster_id),
-        member_ids={m.name: id_text(m.id) for m in serving if m.id is not None},
+        cluster_id=None if cluster_id is None else format_etcd_id(cluster_id),
+        member_ids={m.name: format_etcd_id(m.id) for m in serving if m.id is not None},
         may_be_absent=plan.assessment.absent_ids((*serving, *added)),
         deadline_seconds=deadline_seconds,
     )

@@ -18,11 +18,11 @@ from enum import StrEnum
 
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryLock, RecoveryState
 from etcd_dr.domain.recovery.plan import Plan
-from etcd_dr.domain.recovery.steps import ByHand
+from etcd_dr.domain.recovery.steps import ManualStep
 from etcd_dr.hints import ShellCommand, hint
 
-_MOST_DETAIL = 200
-_NEW_RUN = (EntryKind.BEGUN, EntryKind.RESUMED, EntryKind.ABORTING)
+_MAX_DETAIL_LENGTH = 200
+_RUN_START_KINDS = (EntryKind.BEGUN, EntryKind.RESUMED, EntryKind.ABORTING)
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,14 +53,14 @@ class RecoveryStatus:
 
     recovery_id: str
     cluster: str
-    way: str
+    method: str
     state: RecoveryState
     plan_digest: str
-    made_by: str
+    created_by: str
     steps: tuple[StepStatus, ...]
     last_entry: JournalEntry | None
     last_failure: JournalEntry | None
-    begun_at: datetime | None
+    started_at: datetime | None
     lag: int
     lock: RecoveryLock | None
     commands: tuple[str, ...]
@@ -78,27 +78,27 @@ class RecoveryStatus:
         return cls(
             recovery_id=plan.recovery_id,
             cluster=plan.cluster,
-            way=plan.way.value,
+            method=plan.method.value,
             state=progress.state,
             plan_digest=str(plan.digest),
-            made_by=plan.made_by,
-            steps=_steps(plan, entries, progress),
+            created_by=plan.made_by,
+            steps=_step_statuses(plan, entries, progress),
             last_entry=entries[-1] if entries else None,
             last_failure=progress.last_failure,
-            begun_at=progress.begun_at,
+            started_at=progress.started_at,
             lag=lag,
             lock=lock,
-            commands=_commands(plan.recovery_id, progress.state),
-            ended_at=progress.ended_at,
+            commands=_next_commands(plan.recovery_id, progress.state),
+            ended_at=progress.finished_at,
         )
 
 
-def _steps(plan: Plan, entries: Sequence[JournalEntry], progress: JournalProgress) -> tuple[StepStatus, ...]:
+def _step_statuses(plan: Plan, entries: Sequence[JournalEntry], progress: JournalProgress) -> tuple[StepStatus, ...]:
     last_entries = {entry.step: entry for entry in entries if entry.step}
     statuses = []
     for step in plan.steps:
         entry = last_entries.get(step.id)
-        instruction = step.instruction if isinstance(step, ByHand) else ""
+        instruction = step.instruction if isinstance(step, ManualStep) else ""
         if entry is None:
             statuses.append(StepStatus(step.id, step.title, step.node, "to-do", instruction=instruction))
             continue
@@ -112,7 +112,7 @@ def _steps(plan: Plan, entries: Sequence[JournalEntry], progress: JournalProgres
     return tuple(statuses)
 
 
-def _commands(recovery_id: str, state: RecoveryState) -> tuple[str, ...]:
+def _next_commands(recovery_id: str, state: RecoveryState) -> tuple[str, ...]:
     resume = f"etcd-dr recover resume {recovery_id}"
     abort = f"etcd-dr recover abort {recovery_id}"
     if state in (RecoveryState.NEW, RecoveryState.UNDER_WAY):
@@ -120,7 +120,7 @@ def _commands(recovery_id: str, state: RecoveryState) -> tuple[str, ...]:
     return (abort,) if state is RecoveryState.ABORTING else ()
 
 
-class WatchedState(StrEnum):
+class MonitoredRecoveryState(StrEnum):
     """The state of a recovery as observed by another process."""
 
     RUNNING = "running"
@@ -135,11 +135,11 @@ class WatchedState(StrEnum):
 
     @property
     def is_over(self) -> bool:
-        return self in (WatchedState.FINISHED, WatchedState.ABORTED)
+        return self in (MonitoredRecoveryState.FINISHED, MonitoredRecoveryState.ABORTED)
 
 
 @dataclass(frozen=True, slots=True)
-class WatchedRecovery:
+class MonitoredRecovery:
     """A summary of a recovery for monitoring.
 
     `changed_at` is the time of the last journal entry, or the time when the lock was acquired. `step` and `detail`
@@ -148,31 +148,31 @@ class WatchedRecovery:
     """
 
     recovery_id: str
-    state: WatchedState
+    state: MonitoredRecoveryState
     changed_at: datetime
-    begun_at: datetime | None = None
+    started_at: datetime | None = None
     by: str = ""
     step: str = ""
     detail: str = ""
-    goes_back: bool = False
+    is_aborting: bool = False
 
     @property
     def summary(self) -> str:
         """A one-line description of the state, in lowercase and without a final period."""
         by = f" (started by {self.by})" if self.by else ""
         subject = f"recovery {self.recovery_id}{by}" if self.recovery_id else "a recovery with an unknown ID"
-        activity = "is being aborted" if self.goes_back else "is in progress"
+        activity = "is being aborted" if self.is_aborting else "is in progress"
         if self.step:
             activity += f" at step {self.step}"
         descriptions = {
-            WatchedState.FAILED: f"failed at step {self.step}: {self.detail}",
-            WatchedState.STOPPED: f"has stopped: {self.detail}",
-            WatchedState.LOCKED: "holds the recovery lock but is not running",
-            WatchedState.DAMAGED: f"cannot be read: {self.detail}",
-            WatchedState.RUNNING: activity,
-            WatchedState.ABORTING: activity,
-            WatchedState.FINISHED: "has finished",
-            WatchedState.ABORTED: "was aborted",
+            MonitoredRecoveryState.FAILED: f"failed at step {self.step}: {self.detail}",
+            MonitoredRecoveryState.STOPPED: f"has stopped: {self.detail}",
+            MonitoredRecoveryState.LOCKED: "holds the recovery lock but is not running",
+            MonitoredRecoveryState.DAMAGED: f"cannot be read: {self.detail}",
+            MonitoredRecoveryState.RUNNING: activity,
+            MonitoredRecoveryState.ABORTING: activity,
+            MonitoredRecoveryState.FINISHED: "has finished",
+            MonitoredRecoveryState.ABORTED: "was aborted",
         }
         return f"{subject} {descriptions[self.state]}"
 
@@ -184,7 +184,7 @@ class WatchedRecovery:
         abort = f"etcd-dr recover abort {self.recovery_id}"
         continue_hint = (
             hint("Finish aborting the recovery:", ShellCommand(abort))
-            if self.goes_back
+            if self.is_aborting
             else hint(
                 "To resume the recovery, run:",
                 ShellCommand(resume),
@@ -193,62 +193,68 @@ class WatchedRecovery:
             )
         )
         hints = {
-            WatchedState.DAMAGED: hint("Check the recovery's records:", ShellCommand(status.rstrip())).rstrip(),
-            WatchedState.LOCKED: hint(
-                "Release the lock:", ShellCommand(f"{resume} --take-over" if self.begun_at else abort)
+            MonitoredRecoveryState.DAMAGED: hint(
+                "Check the recovery's records:", ShellCommand(status.rstrip())
+            ).rstrip(),
+            MonitoredRecoveryState.LOCKED: hint(
+                "Release the lock:", ShellCommand(f"{resume} --take-over" if self.started_at else abort)
             ),
-            WatchedState.RUNNING: hint("Check the progress:", ShellCommand(status)),
-            WatchedState.ABORTING: hint("Check the progress:", ShellCommand(status)),
-            WatchedState.FAILED: continue_hint,
-            WatchedState.STOPPED: continue_hint,
+            MonitoredRecoveryState.RUNNING: hint("Check the progress:", ShellCommand(status)),
+            MonitoredRecoveryState.ABORTING: hint("Check the progress:", ShellCommand(status)),
+            MonitoredRecoveryState.FAILED: continue_hint,
+            MonitoredRecoveryState.STOPPED: continue_hint,
         }
         return hints.get(self.state, "")
 
     @classmethod
-    def of(cls, entries: Sequence[JournalEntry], *, lock: RecoveryLock | None) -> WatchedRecovery:
+    def of(cls, entries: Sequence[JournalEntry], *, lock: RecoveryLock | None) -> MonitoredRecovery:
         """Summarize a recovery from its journal entries, which must be in order and not empty.
 
         `lock` is None if this recovery does not hold the lock.
         """
         progress = JournalProgress.of(entries)
         last = entries[-1]
-        failure = _open_failure(entries)
+        failure = _unresolved_failure(entries)
         shown = failure or last
         return cls(
             recovery_id=last.recovery_id,
-            state=_state(progress, last, has_failed=failure is not None, is_locked=lock is not None),
+            state=_derive_state(progress, last, has_failed=failure is not None, is_locked=lock is not None),
             changed_at=last.at,
-            begun_at=progress.begun_at or entries[0].at,
+            started_at=progress.started_at or entries[0].at,
             by=last.by,
             step=shown.step,
             detail=_one_line(shown.detail),
-            goes_back=progress.state is RecoveryState.ABORTING,
+            is_aborting=progress.state is RecoveryState.ABORTING,
         )
 
     @classmethod
-    def only_locked(cls, lock: RecoveryLock) -> WatchedRecovery:
-        return cls(lock.recovery_id, WatchedState.LOCKED, lock.since, by=lock.by)
+    def from_lock(cls, lock: RecoveryLock) -> MonitoredRecovery:
+        return cls(lock.recovery_id, MonitoredRecoveryState.LOCKED, lock.since, by=lock.by)
 
     @classmethod
-    def damaged(cls, recovery_id: str, *, changed_at: datetime, why: str) -> WatchedRecovery:
-        return cls(recovery_id, WatchedState.DAMAGED, changed_at, detail=_one_line(why))
+    def damaged(cls, recovery_id: str, *, changed_at: datetime, reason: str) -> MonitoredRecovery:
+        return cls(recovery_id, MonitoredRecoveryState.DAMAGED, changed_at, detail=_one_line(reason))
 
 
-def _state(progress: JournalProgress, last: JournalEntry, *, has_failed: bool, is_locked: bool) -> WatchedState:
-    if progress.state.is_over:
-        return WatchedState.LOCKED if is_locked else WatchedState(progress.state.value)
+def _derive_state(
+    progress: JournalProgress, last: JournalEntry, *, has_failed: bool, is_locked: bool
+) -> MonitoredRecoveryState:
+    if progress.state.is_terminal:
+        return MonitoredRecoveryState.LOCKED if is_locked else MonitoredRecoveryState(progress.state.value)
     if has_failed:
-        return WatchedState.FAILED
+        return MonitoredRecoveryState.FAILED
     if last.kind is EntryKind.STOPPED:
-        return WatchedState.STOPPED
-    return WatchedState.ABORTING if progress.state is RecoveryState.ABORTING else WatchedState.RUNNING
+        return MonitoredRecoveryState.STOPPED
+    return (
+        MonitoredRecoveryState.ABORTING if progress.state is RecoveryState.ABORTING else MonitoredRecoveryState.RUNNING
+    )
 
 
-def _open_failure(entries: Sequence[JournalEntry]) -> JournalEntry | None:
+def _unresolved_failure(entries: Sequence[JournalEntry]) -> JournalEntry | None:
     """Return the last failure that was not followed by a resume, an abort or a retry of the step, or None."""
     later_steps: set[str] = set()
     for entry in reversed(entries):
-        if entry.kind in _NEW_RUN:
+        if entry.kind in _RUN_START_KINDS:
             return None
         if entry.kind is EntryKind.FAILED and entry.step not in later_steps:
             return entry
@@ -258,4 +264,4 @@ def _open_failure(entries: Sequence[JournalEntry]) -> JournalEntry | None:
 
 
 def _one_line(text: str) -> str:
-    return " ".join(text.split("\n", 1)[0].split())[:_MOST_DETAIL]
+    return " ".join(text.split("\n", 1)[0].split())[:_MAX_DETAIL_LENGTH]

@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Annotated, Any, ClassVar, Literal, Self
 
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 
-from etcd_dr.domain.recovery.candidate import LogMoment
-from etcd_dr.domain.text import count
+from etcd_dr.domain.recovery.candidate import LogRestorePoint
+from etcd_dr.domain.text import format_count
 
-_OF_ONE_KIND = Field(default=None, exclude_if=lambda value: value is None)
-_FITS_LOGIN = Field(
+_VARIANT_FIELD = Field(default=None, exclude_if=lambda value: value is None)
+_PASSWORD_RESET_FIELD = Field(
     default=False,
     exclude_if=lambda value: not value,  # Preserves the digests of plans from earlier releases.
     description="if true, the etcd user's password in the downloaded data is replaced with the password from the "
@@ -38,11 +38,11 @@ class PlanStep(BaseModel):
 
     shares_phase: ClassVar[bool] = False
     """Whether the step runs in parallel with the other steps of the current phase instead of starting a new phase."""
-    named_after: ClassVar[str] = "node"
+    id_suffix_field: ClassVar[str] = "node"
     """The name of the field whose value is appended to the step ID."""
-    of_etcd: ClassVar[tuple[str, ...]] = ()
+    etcd_only_fields: ClassVar[tuple[str, ...]] = ()
     """The fields that only the etcd variant uses, if the step has variants for the etcd API and the Talos API."""
-    of_talos: ClassVar[tuple[str, ...]] = ()
+    talos_only_fields: ClassVar[tuple[str, ...]] = ()
     """The fields that only the Talos variant uses."""
     talos_texts: ClassVar[Mapping[str, str]] = {}
     """Overrides of the default texts for the Talos variant."""
@@ -63,13 +63,13 @@ class PlanStep(BaseModel):
     def is_for_talos(self) -> bool:
         return self.kind.startswith("talos-")
 
-    def text_values(self) -> dict[str, Any]:
+    def placeholder_values(self) -> dict[str, Any]:
         """Return the values for the placeholders in the step's default texts."""
         return {name: ", ".join(value) if isinstance(value, tuple) else value for name, value in self}
 
-    def with_texts(self) -> Self:
+    def with_formatted_texts(self) -> Self:
         """Return a copy with the placeholders in the default texts filled in. Explicitly set texts are unchanged."""
-        values = self.text_values()
+        values = self.placeholder_values()
         overrides = self.talos_texts if self.is_for_talos else {}
         names = {"title", "why", "check", "undo"} - self.model_fields_set
         return self.model_copy(
@@ -113,8 +113,8 @@ class FetchSnapshot(PlanStep):
         "recorded hash"
     )
     snapshot_id: str
-    moment: LogMoment | None = Field(default=None, exclude_if=lambda value: value is None)
-    fits_login: bool = _FITS_LOGIN
+    moment: LogRestorePoint | None = Field(default=None, exclude_if=lambda value: value is None)
+    fits_login: bool = _PASSWORD_RESET_FIELD
 
 
 class FetchSurvivor(PlanStep):
@@ -123,7 +123,7 @@ class FetchSurvivor(PlanStep):
     If the member is running, the data is read through its API. Otherwise, the database file is copied from its node.
     """
 
-    named_after = "member"
+    id_suffix_field = "member"
     kind: Literal["fetch-survivor"] = "fetch-survivor"
     title: str = "download and verify the data of {member}"
     why: str = "the new cluster is built from this member's data ({source})"
@@ -132,15 +132,15 @@ class FetchSurvivor(PlanStep):
     endpoint: str = Field(
         default="", description="the member's client URL; empty if its database file is copied from the node"
     )
-    fits_login: bool = _FITS_LOGIN
+    fits_login: bool = _PASSWORD_RESET_FIELD
 
-    def text_values(self) -> dict[str, Any]:
+    def placeholder_values(self) -> dict[str, Any]:
         source = f"a snapshot from {self.endpoint}" if self.endpoint else "the database file on its node"
-        return super().text_values() | {"source": source}
+        return super().placeholder_values() | {"source": source}
 
 
 class BuildData(NodeStep):
-    named_after = "member"
+    id_suffix_field = "member"
     kind: Literal["build-data"] = "build-data"
     title: str = "build the data directory for {member} on this machine"
     why: str = "etcdutl creates the data for a new cluster{with_token}. {change}"
@@ -152,14 +152,14 @@ class BuildData(NodeStep):
     bump_revision: int = Field(description="the size of the revision bump; 0 only with `--no-bump`")
     has_trailer: bool = True
 
-    def text_values(self) -> dict[str, Any]:
+    def placeholder_values(self) -> dict[str, Any]:
         change = (
             f"The revision is bumped by {self.bump_revision}"
             if self.bump_revision
             else "The revision is not bumped (--no-bump)"
         )
         with_token = " with a new cluster token" if self.token else ""  # Talos restores without a token.
-        return super().text_values() | {"change": change, "with_token": with_token}
+        return super().placeholder_values() | {"change": change, "with_token": with_token}
 
 
 class FenceWriters(NodeStep):
@@ -213,7 +213,7 @@ class PlaceData(NodeStep):
     member: str
 
 
-class PutCompanions(NodeStep):
+class RestoreCompanions(NodeStep):
     """Restore the companion files that are missing on a node. Existing files are never overwritten."""
 
     kind: Literal["put-companions"] = "put-companions"
@@ -222,8 +222,10 @@ class PutCompanions(NodeStep):
     check: str = "all files exist. Existing files are not overwritten"
     paths: tuple[str, ...]
 
-    def text_values(self) -> dict[str, Any]:
-        return super().text_values() | {"files": f"{len(self.paths)} files" if len(self.paths) > 1 else self.paths[0]}
+    def placeholder_values(self) -> dict[str, Any]:
+        return super().placeholder_values() | {
+            "files": f"{len(self.paths)} files" if len(self.paths) > 1 else self.paths[0]
+        }
 
 
 class ReplaceFiles(NodeStep):
@@ -243,16 +245,16 @@ class ReplaceFiles(NodeStep):
     snapshot_id: str
     files: dict[str, str]
 
-    def text_values(self) -> dict[str, Any]:
+    def placeholder_values(self) -> dict[str, Any]:
         names = sorted(path.rpartition("/")[2] for path in self.files)
-        return super().text_values() | {"names": ", ".join(names) if len(names) < 4 else f"{len(names)} files"}
+        return super().placeholder_values() | {"names": ", ".join(names) if len(names) < 4 else f"{len(names)} files"}
 
 
 class ReserveVolume(PlanStep):
     """Reserve a Released volume for a deleted PVC that the StatefulSet will recreate."""
 
     shares_phase: ClassVar[bool] = True
-    named_after = "volume"
+    id_suffix_field = "volume"
     kind: Literal["reserve-volume"] = "reserve-volume"
     title: str = "prepare to reattach volume {volume} to PVC {claim}"
     why: str = "the recreated PVC must bind to this volume instead of a new, empty volume"
@@ -269,7 +271,7 @@ class BindVolume(NodeStep):
     `instead_of` is the volume that is currently bound to the PVC, if any.
     """
 
-    named_after = "volume"
+    id_suffix_field = "volume"
     kind: Literal["bind-volume"] = "bind-volume"
     title: str = "reattach volume {volume} to PVC {claim}"
     why: str = (
@@ -313,7 +315,7 @@ class CheckVolumes(PlanStep):
     )
 
 
-class GiveUpVolumes(PlanStep):
+class AbandonVolumes(PlanStep):
     kind: Literal["give-up-volumes"] = "give-up-volumes"
     title: str = "mark {volumes} as abandoned"
     why: str = (
@@ -337,8 +339,8 @@ class StartEtcd(NodeStep):
     undo: str = "stop etcd and restore its previous startup settings"
     joins: dict[str, tuple[str, ...]] | None = None
 
-    def text_values(self) -> dict[str, Any]:
-        return super().text_values() | {"role": " to join the cluster" if self.joins else ""}
+    def placeholder_values(self) -> dict[str, Any]:
+        return super().placeholder_values() | {"role": " to join the cluster" if self.joins else ""}
 
 
 class AwaitJoined(PlanStep):
@@ -358,12 +360,12 @@ class MemberStep(PlanStep):
     """
 
     @property
-    def through_nodes(self) -> bool:
+    def uses_machine_api(self) -> bool:
         """Whether the step reaches the members through the Talos machine API."""
         return self.is_for_talos
 
     @property
-    def places(self) -> tuple[str, ...]:
+    def contact_points(self) -> tuple[str, ...]:
         """The etcd endpoints to contact, or the node names if the step uses the Talos machine API.
 
         An empty tuple means that any configured member can be used.
@@ -371,9 +373,9 @@ class MemberStep(PlanStep):
         return ()
 
     @model_validator(mode="after")
-    def _has_the_fields_of_its_kind(self) -> Self:
-        required = self.of_talos if self.is_for_talos else self.of_etcd
-        forbidden = self.of_etcd if self.is_for_talos else self.of_talos
+    def _validate_variant_fields(self) -> Self:
+        required = self.talos_only_fields if self.is_for_talos else self.etcd_only_fields
+        forbidden = self.etcd_only_fields if self.is_for_talos else self.talos_only_fields
         lacks_required = any(getattr(self, name) is None for name in required)
         if lacks_required or any(getattr(self, name) is not None for name in forbidden):
             raise ValueError(
@@ -384,8 +386,8 @@ class MemberStep(PlanStep):
 
 
 class RemoveMember(MemberStep):
-    named_after = "member"
-    of_talos = ("via",)
+    id_suffix_field = "member"
+    talos_only_fields = ("via",)
     title: str = "remove member {member} ({member_id}) from the cluster"
     why: str = "the member counts toward quorum until it is removed, and its ID must not be reused"
     check: str = "the ID is no longer in the member list, and the cluster has quorum"
@@ -396,15 +398,15 @@ class RemoveMember(MemberStep):
     member_id: str
     member: str
     kind: Literal["remove-member", "talos-remove-member"] = "remove-member"
-    via: tuple[str, ...] | None = _OF_ONE_KIND
+    via: tuple[str, ...] | None = _VARIANT_FIELD
 
     @property
-    def places(self) -> tuple[str, ...]:
+    def contact_points(self) -> tuple[str, ...]:
         return self.via or ()
 
 
 class UpdatePeerUrls(MemberStep):
-    named_after = "member"
+    id_suffix_field = "member"
     kind: Literal["update-peer-urls"] = "update-peer-urls"
     title: str = "update the peer URLs of {member}"
     why: str = "the other members still use this member's old address"
@@ -415,7 +417,7 @@ class UpdatePeerUrls(MemberStep):
 
 
 class AddLearner(MemberStep):
-    named_after = "member"
+    id_suffix_field = "member"
     kind: Literal["add-learner"] = "add-learner"
     title: str = "add {member} as a learner"
     why: str = "a learner replicates all data without voting, so it does not affect quorum while it catches up"
@@ -426,7 +428,7 @@ class AddLearner(MemberStep):
 
 
 class PromoteLearner(MemberStep):
-    named_after = "member"
+    id_suffix_field = "member"
     kind: Literal["promote-learner"] = "promote-learner"
     title: str = "promote {member} to a voting member after it catches up"
     why: str = "the promotion restores the cluster's fault tolerance"
@@ -437,7 +439,7 @@ class PromoteLearner(MemberStep):
     deadline_seconds: float
 
 
-class MembersWait(MemberStep):
+class AwaitMembersStep(MemberStep):
     """Base class for steps that wait until members serve requests and vote.
 
     `may_be_absent` lists the IDs or names of the members that this plan does not recover. These members are allowed to
@@ -448,7 +450,7 @@ class MembersWait(MemberStep):
     deadline_seconds: float
 
 
-class AwaitCluster(MembersWait):
+class AwaitCluster(AwaitMembersStep):
     """Wait until all members are running as voters, have the expected IDs and agree on a leader."""
 
     kind: Literal["await-cluster"] = "await-cluster"
@@ -460,17 +462,17 @@ class AwaitCluster(MembersWait):
     member_ids: dict[str, str] = Field(default_factory=dict)
 
     @property
-    def places(self) -> tuple[str, ...]:
+    def contact_points(self) -> tuple[str, ...]:
         return self.endpoints
 
-    def text_values(self) -> dict[str, Any]:
+    def placeholder_values(self) -> dict[str, Any]:
         absent = len(self.may_be_absent)
-        return super().text_values() | {
-            "others": f". This step does not wait for {count(absent, 'other member')}" if absent else ""
+        return super().placeholder_values() | {
+            "others": f". This step does not wait for {format_count(absent, 'other member')}" if absent else ""
         }
 
 
-class TalosAwaitMembers(MembersWait):
+class TalosAwaitMembers(AwaitMembersStep):
     """Wait for the nodes to join the cluster. Talos adds and promotes them one learner at a time."""
 
     kind: Literal["talos-await-members"] = "talos-await-members"
@@ -481,7 +483,7 @@ class TalosAwaitMembers(MembersWait):
     nodes: tuple[str, ...]
 
     @property
-    def places(self) -> tuple[str, ...]:
+    def contact_points(self) -> tuple[str, ...]:
         return tuple(dict.fromkeys((self.via, *self.nodes)))
 
 
@@ -507,7 +509,7 @@ class CompactHistory(MemberStep):
     }
 
     @property
-    def through_nodes(self) -> bool:
+    def uses_machine_api(self) -> bool:
         return False
 
 
@@ -517,8 +519,8 @@ class DefragmentMember(MemberStep):
     The member does not respond during defragmentation. On Talos, this step requires the os:operator or os:admin role.
     """
 
-    named_after = "member"
-    of_etcd = ("endpoint",)
+    id_suffix_field = "member"
+    etcd_only_fields = ("endpoint",)
     title: str = "defragment {member}"
     why: str = (
         "a member does not respond during defragmentation, so members are defragmented one at a time, with the "
@@ -528,10 +530,10 @@ class DefragmentMember(MemberStep):
     talos_texts: ClassVar = {"title": "defragment {member} on {node}"}
     member: str
     kind: Literal["defragment-member", "talos-defragment"] = "defragment-member"
-    endpoint: str | None = _OF_ONE_KIND
+    endpoint: str | None = _VARIANT_FIELD
 
     @property
-    def places(self) -> tuple[str, ...]:
+    def contact_points(self) -> tuple[str, ...]:
         return (self.endpoint or self.node,)
 
 
@@ -541,8 +543,8 @@ class DisarmAlarms(MemberStep):
     Talos can only disarm all alarms at once, so the step fails on Talos if an alarm of another type is active.
     """
 
-    of_etcd = ("alarms",)
-    of_talos = ("kinds", "via")
+    etcd_only_fields = ("alarms",)
+    talos_only_fields = ("kinds", "via")
     kind: Literal["disarm-alarms", "talos-disarm"] = "disarm-alarms"
     title: str = "disarm any {alarm_kinds} alarm"
     check: str = "the alarm is cleared, and no member raises it again"
@@ -552,27 +554,27 @@ class DisarmAlarms(MemberStep):
             "and no other type of alarm is active"
         )
     }
-    alarms: tuple[str, ...] | None = _OF_ONE_KIND
-    kinds: tuple[str, ...] | None = _OF_ONE_KIND
-    via: tuple[str, ...] | None = _OF_ONE_KIND
+    alarms: tuple[str, ...] | None = _VARIANT_FIELD
+    kinds: tuple[str, ...] | None = _VARIANT_FIELD
+    via: tuple[str, ...] | None = _VARIANT_FIELD
 
     @property
-    def places(self) -> tuple[str, ...]:
+    def contact_points(self) -> tuple[str, ...]:
         return self.via or ()
 
     @property
     def alarm_kinds(self) -> tuple[str, ...]:
         return self.kinds or tuple(alarm.partition(":")[0].partition(" ")[0] for alarm in self.alarms or ())
 
-    def text_values(self) -> dict[str, Any]:
-        return super().text_values() | {"alarm_kinds": " or ".join(self.alarm_kinds)}
+    def placeholder_values(self) -> dict[str, Any]:
+        return super().placeholder_values() | {"alarm_kinds": " or ".join(self.alarm_kinds)}
 
 
 class VerifyCluster(MemberStep):
     """Check that the members agree with each other and match the plan, as far as their API allows."""
 
-    of_etcd = ("endpoints",)
-    of_talos = ("nodes",)
+    etcd_only_fields = ("endpoints",)
+    talos_only_fields = ("nodes",)
     title: str = "verify the cluster"
     why: str = "the cluster could be running with incorrect data"
     check: str = (
@@ -587,11 +589,11 @@ class VerifyCluster(MemberStep):
     }
     lowest_revision: int
     kind: Literal["verify-cluster", "talos-verify"] = "verify-cluster"
-    endpoints: tuple[str, ...] | None = _OF_ONE_KIND
-    nodes: tuple[str, ...] | None = _OF_ONE_KIND
+    endpoints: tuple[str, ...] | None = _VARIANT_FIELD
+    nodes: tuple[str, ...] | None = _VARIANT_FIELD
 
     @property
-    def places(self) -> tuple[str, ...]:
+    def contact_points(self) -> tuple[str, ...]:
         return self.endpoints or self.nodes or ()
 
 
@@ -718,11 +720,11 @@ class RemoveAddresses(PlanStep):
     keys: tuple[str, ...]
     endpoint: str
 
-    def text_values(self) -> dict[str, Any]:
-        return super().text_values() | {"addresses": ", ".join(key.rpartition("/")[2] for key in self.keys)}
+    def placeholder_values(self) -> dict[str, Any]:
+        return super().placeholder_values() | {"addresses": ", ".join(key.rpartition("/")[2] for key in self.keys)}
 
 
-class StartAhead(PlanStep):
+class StartFirstApiServer(PlanStep):
     """Start the control plane on one node before the others, and run a test pod.
 
     The recovery continues after the deadline regardless of the result, because later steps repeat these actions and
@@ -802,7 +804,7 @@ class TakeSnapshot(PlanStep):
     )
 
 
-class ByHand(PlanStep):
+class ManualStep(PlanStep):
     """A step that the user must perform, because etcd-dr cannot control the node or a decision is required.
 
     `instruction` is a hint whose first sentence states the task. Plans from earlier releases use the single-line format
@@ -816,22 +818,34 @@ class ByHand(PlanStep):
     check: str = "etcd-dr asks you to confirm that the step is complete. Later steps check the result where possible"
     instruction: str
 
-    def text_values(self) -> dict[str, Any]:
+    def placeholder_values(self) -> dict[str, Any]:
         place = f" on {self.node}" if self.node else ""
         task = self.instruction.partition("\n")[0].partition(". ")[0].rstrip(".:")
-        return super().text_values() | {"place": place, "task": task}
+        return super().placeholder_values() | {"place": place, "task": task}
 
 
-_Sources = Preflight | FetchSnapshot | FetchSurvivor
-_Nodes = FenceWriters | LiftFence | StopEtcd | CopyData | BuildData | SetDataAside | PlaceData | StartEtcd
-_Cluster = AwaitJoined | AwaitCluster | DisarmAlarms | VerifyCluster
-_Members = RemoveMember | UpdatePeerUrls | AddLearner | PromoteLearner | CompactHistory | DefragmentMember
-_FilesAndStore = PutCompanions | ReplaceFiles | AcceptClusterId | TakeSnapshot
-_Talos = TalosPreflight | TalosCopyData | TalosWipe | TalosAwaitReady | TalosBootstrap | TalosAwaitMembers | TalosReboot
-_Kubernetes = RemoveAddresses | RestartKubelet | StartAhead | AwaitApiServer | VerifyKubernetes | AwaitNodes
-_Volumes = ReserveVolume | BindVolume | CheckVolumes | GiveUpVolumes
+_SourceStep = Preflight | FetchSnapshot | FetchSurvivor
+_HostStep = FenceWriters | LiftFence | StopEtcd | CopyData | BuildData | SetDataAside | PlaceData | StartEtcd
+_ClusterStep = AwaitJoined | AwaitCluster | DisarmAlarms | VerifyCluster
+_MemberChangeStep = RemoveMember | UpdatePeerUrls | AddLearner | PromoteLearner | CompactHistory | DefragmentMember
+_FileOrStoreStep = RestoreCompanions | ReplaceFiles | AcceptClusterId | TakeSnapshot
+_TalosStep = (
+    TalosPreflight | TalosCopyData | TalosWipe | TalosAwaitReady | TalosBootstrap | TalosAwaitMembers | TalosReboot
+)
+_KubernetesStep = (
+    RemoveAddresses | RestartKubelet | StartFirstApiServer | AwaitApiServer | VerifyKubernetes | AwaitNodes
+)
+_VolumeStep = ReserveVolume | BindVolume | CheckVolumes | AbandonVolumes
 Step = Annotated[
-    _Sources | _Nodes | _Volumes | _Cluster | _Members | _FilesAndStore | _Talos | _Kubernetes | ByHand,
+    _SourceStep
+    | _HostStep
+    | _VolumeStep
+    | _ClusterStep
+    | _MemberChangeStep
+    | _FileOrStoreStep
+    | _TalosStep
+    | _KubernetesStep
+    | ManualStep,
     Field(discriminator="kind"),
 ]
 """The union of all step types, discriminated by `kind`."""

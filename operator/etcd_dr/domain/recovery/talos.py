@@ -21,47 +21,56 @@ from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.disk_space import WAL_BYTES, bytes_on_target, shortages
+from etcd_dr.domain.nodes.disk_space import WAL_BYTES, find_disk_shortages, required_free_bytes
 from etcd_dr.domain.nodes.talos import EPHEMERAL
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, Statement
-from etcd_dr.domain.recovery.candidate import NO_TERMS, Candidate, NodeEffect, PlanOptions, Terms, Way
-from etcd_dr.domain.recovery.estimates import megabytes
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, UserDeclaration
+from etcd_dr.domain.recovery.candidate import (
+    NO_PRECONDITIONS,
+    Candidate,
+    NodeEffect,
+    PlanOptions,
+    Preconditions,
+    RecoveryMethod,
+)
+from etcd_dr.domain.recovery.estimates import format_size_estimate
 from etcd_dr.domain.recovery.losses import NO_LOSS
 from etcd_dr.domain.recovery.new_cluster import (
-    WHY_FIRST_SNAPSHOT,
-    NewCluster,
+    FIRST_SNAPSHOT_REASON,
+    NewClusterSpec,
     NewMembers,
-    build_members,
-    end_alarms,
-    fetch_source,
+    add_alarm_steps,
+    add_build_steps,
+    add_fetch_step,
 )
 from etcd_dr.domain.recovery.plan import NewMember
 from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.replacement import (
-    WHY_SNAPSHOT_AFTER,
-    removed_along,
+    SNAPSHOT_AFTER_REPLACEMENT_REASON,
+    lost_voters_to_remove,
     replaced_members,
-    replacements,
-    save_before,
+    replacement_candidates,
+    snapshot_before_replacement,
     verify_replaced,
 )
 from etcd_dr.domain.recovery.source_choice import SurvivorChoice
 from etcd_dr.domain.recovery.start_and_repair import (
-    WHY_FALSE_ALARM,
-    WHY_SAVED_FIRST,
+    FALSE_ALARM_REASON,
+    IMMEDIATE_SNAPSHOT_REASON,
     alarm_repairs,
-    make_room_after_start,
-    nothing,
+    free_space_after_start,
+    no_action_candidate,
 )
 from etcd_dr.domain.recovery.step_list import StepList
-from etcd_dr.domain.snapshots.restore_rates import Rates
+from etcd_dr.domain.snapshots.restore_rates import RestoreRates
 from etcd_dr.errors import NothingPossible
 from etcd_dr.hints import ShellCommand, hint
 
-_JOIN_SECONDS = 720.0  # Covers startup plus the 10 minutes that Talos allows for promotion. One join took 135 s.
-_READY_SECONDS = 1200.0
-_RESTORE_SECONDS = 1200.0  # Covers the image pull after a wipe, the restore and etcd startup.
+_JOIN_TIMEOUT_SECONDS = (
+    720.0  # Covers startup plus the 10 minutes that Talos allows for promotion. One join took 135 s.
+)
+_READY_TIMEOUT_SECONDS = 1200.0
+_RESTORE_TIMEOUT_SECONDS = 1200.0  # Covers the image pull after a wipe, the restore and etcd startup.
 _RESTORE_SECONDS_PER_GIB = 600.0
 _GIB = 1 << 30
 _NO_COMPACTION = (
@@ -76,41 +85,41 @@ SAVE_AND_REPLACE_CONTAINERS = hint(
     f"Then, for each affected node, {REPLACE_CONTAINER}.",
     "Finally, create a new plan. The recreated nodes have no etcd data, so that plan does not need to wipe them.",
 )
-TOKEN = ""
+CLUSTER_TOKEN = ""
 """Talos restores without a token (internal/app/machined/pkg/system/services/etcd.go)."""
 
 
-def options_without_new_cluster(assessment: Assessment, options: PlanOptions) -> Iterator[Candidate]:
+def existing_cluster_candidates(assessment: Assessment, options: PlanOptions) -> Iterator[Candidate]:
     """Yield the candidates that keep the existing cluster: do nothing, reboot, disarm an alarm or replace a member."""
-    no_action = nothing(assessment)
-    obstacle = _forced_boots(assessment.members)
-    if obstacle and assessment.is_held:
+    no_action = no_action_candidate(assessment)
+    obstacle = _force_new_cluster_obstacle(assessment.members)
+    if obstacle and assessment.has_quorum:
         no_action = no_action.model_copy(update={"obstacle": obstacle})
     yield no_action
-    yield _start(assessment)
-    yield from _repairs(assessment)
-    yield from _replacements(assessment, options)
+    yield _start_candidate(assessment)
+    yield from _repair_candidates(assessment)
+    yield from _replacement_candidates(assessment, options)
 
 
-def _rebooted(assessment: Assessment) -> list[MemberAssessment]:
+def _members_to_reboot(assessment: Assessment) -> list[MemberAssessment]:
     return [m for m in assessment.members if m.verdict is MemberVerdict.DOWN and m.node]
 
 
-def _start(assessment: Assessment) -> Candidate:
-    members = _rebooted(assessment)
-    available = [m for m in assessment.voters if m.verdict.answers or m in members]
+def _start_candidate(assessment: Assessment) -> Candidate:
+    members = _members_to_reboot(assessment)
+    available = [m for m in assessment.voters if m.verdict.is_reachable or m in members]
     regains_quorum = bool(assessment.voters) and len(available) >= quorum_size(len(assessment.voters))
-    obstacle = assessment.two_clusters or _forced_boots(members)
+    obstacle = assessment.split_brain_problem or _force_new_cluster_obstacle(members)
     if not members:
         obstacle = obstacle or "no stopped member with usable data was found on the reachable nodes"
-    elif not assessment.is_held and not regains_quorum:
+    elif not assessment.has_quorum and not regains_quorum:
         obstacle = obstacle or f"rebooting would not restore quorum; {assessment.reason}"
-    terms = Terms(obstacle) + _cannot_reboot(members)
+    terms = Preconditions(obstacle) + _check_can_reboot(members)
     nodes = ", ".join(m.node for m in members)
     return Candidate(
-        **terms.fields(),
-        manual_steps=terms.hands,
-        way=Way.START,
+        **terms.candidate_fields(),
+        manual_steps=terms.manual_steps,
+        way=RecoveryMethod.START,
         target=",".join(m.name for m in members),
         summary=f"reboot {nodes} so that Talos starts etcd with the existing data"
         if members
@@ -121,7 +130,7 @@ def _start(assessment: Assessment) -> Candidate:
     )
 
 
-def _repairs(assessment: Assessment) -> Iterator[Candidate]:
+def _repair_candidates(assessment: Assessment) -> Iterator[Candidate]:
     """Yield a candidate for each alarm that can be disarmed, or a single blocked candidate if there are none."""
     kinds = assessment.alarms
     multiple_alarms = (
@@ -129,28 +138,28 @@ def _repairs(assessment: Assessment) -> Iterator[Candidate]:
         if len(kinds) > 1
         else ""
     )
-    without_node = ", ".join(m.name for m in assessment.answering if not m.node)
+    without_node = ", ".join(m.name for m in assessment.reachable_members if not m.node)
     missing_nodes = f"no node is configured for {without_node}" if without_node else ""
-    candidates = list(alarm_repairs(assessment, Rates()))
+    candidates = list(alarm_repairs(assessment, RestoreRates()))
     for candidate in candidates:
         is_full = candidate.target == Cause.NO_SPACE.value
         yield candidate.model_copy(
             update={
-                "obstacle": candidate.obstacle or assessment.two_clusters or multiple_alarms or missing_nodes,
+                "obstacle": candidate.obstacle or assessment.split_brain_problem or multiple_alarms or missing_nodes,
                 "expected_seconds": None,
                 "reasons": (*candidate.reasons, _NO_COMPACTION) if is_full else candidate.reasons,
             }
         )
     if not candidates:
         yield Candidate(
-            way=Way.REPAIR,
+            way=RecoveryMethod.REPAIR,
             summary="disarm an alarm",
             obstacle="there is no active alarm that can be disarmed",
             loss=NO_LOSS,
         )
 
 
-def _replacements(assessment: Assessment, options: PlanOptions) -> Iterator[Candidate]:
+def _replacement_candidates(assessment: Assessment, options: PlanOptions) -> Iterator[Candidate]:
     """Yield a candidate for each replaceable member, including every learner.
 
     Talos stops trying to promote a learner after ten minutes, and its API has no call to promote a learner later.
@@ -159,15 +168,15 @@ def _replacements(assessment: Assessment, options: PlanOptions) -> Iterator[Cand
         replace(m, cause=Cause.LEARNER_STUCK) if m.verdict is MemberVerdict.LEARNER and not m.cause else m
         for m in assessment.members
     )
-    cluster_obstacle = assessment.two_clusters or combine_problems(_wrong_machines(assessment))
-    for candidate in replacements(replace(assessment, members=members), Rates(), options):
+    cluster_obstacle = assessment.split_brain_problem or combine_problems(_machine_type_obstacles(assessment))
+    for candidate in replacement_candidates(replace(assessment, members=members), RestoreRates(), options):
         wiped = [m for m in members if m.name == candidate.target and m.has_data]
-        effect = "".join(f"{_wiped(m)}. " for m in wiped) + "Talos then adds the node as a learner"
-        terms = Terms(candidate.obstacle) + Terms(cluster_obstacle) + _cannot_wipe(wiped)
+        effect = "".join(f"{_describe_wipe(m)}. " for m in wiped) + "Talos then adds the node as a learner"
+        terms = Preconditions(candidate.obstacle) + Preconditions(cluster_obstacle) + _check_can_wipe(wiped)
         yield candidate.model_copy(
             update={
                 "obstacle": terms.obstacle,
-                "manual_steps": (*candidate.manual_steps, *terms.hands),
+                "manual_steps": (*candidate.manual_steps, *terms.manual_steps),
                 "expected_seconds": None,
                 "effects": tuple(NodeEffect(node=e.node, effect=effect) for e in candidate.effects[:1]),
             }
@@ -188,26 +197,26 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
             or (m.verdict is MemberVerdict.DOWN and m.data is not None and bool(m.data.database_bytes))
         )
     ]
-    survivors.sort(key=lambda m: (not m.verdict.answers, -(m.applied_index or 0), -(m.revision or 0), m.name))
+    survivors.sort(key=lambda m: (not m.verdict.is_reachable, -(m.applied_index or 0), -(m.revision or 0), m.name))
     best = next((m for m in survivors if options.member in ("", m.name)), None)
     if best is None:
         obstacle = f"{options.member} has no usable data" if options.member else "no member with usable data was found"
-        return SurvivorChoice(None, terms=Terms(obstacle))
+        return SurvivorChoice(None, preconditions=Preconditions(obstacle))
     return SurvivorChoice(best, reasons=best.evidence[-1:])
 
 
-def new_cluster_terms(assessment: Assessment, planned: NewMembers, source_bytes: int) -> Terms:
+def check_new_cluster_preconditions(assessment: Assessment, planned: NewMembers, source_bytes: int) -> Preconditions:
     """Return the obstacles to wiping the planned nodes and bootstrapping a new cluster."""
-    containers = _cannot_wipe([m for m in assessment.members if m.node in planned.nodes and m.has_data])
+    containers = _check_can_wipe([m for m in assessment.members if m.node in planned.nodes and m.has_data])
     obstacles = [
-        assessment.two_clusters,
-        *_wrong_machines(assessment),
-        *_unseen_data(assessment),
-        planned.terms.obstacle,
+        assessment.split_brain_problem,
+        *_machine_type_obstacles(assessment),
+        *_uninspected_data_obstacles(assessment),
+        planned.preconditions.obstacle,
     ]
     if planned.members and not containers.obstacle:
-        obstacles.append(choose_target(assessment, planned, source_bytes)[1])
-    return Terms(combine_problems(obstacles)) + containers
+        obstacles.append(choose_bootstrap_member(assessment, planned, source_bytes)[1])
+    return Preconditions(combine_problems(obstacles)) + containers
 
 
 def local_bytes_needed(source_bytes: int, copied: Sequence[MemberAssessment]) -> int:
@@ -215,21 +224,23 @@ def local_bytes_needed(source_bytes: int, copied: Sequence[MemberAssessment]) ->
     return 4 * source_bytes + 2 * WAL_BYTES + sum((member.database_bytes or 0) + 4 * WAL_BYTES for member in copied)
 
 
-def choose_target(assessment: Assessment, planned: NewMembers, source_bytes: int) -> tuple[NewMember | None, str]:
+def choose_bootstrap_member(
+    assessment: Assessment, planned: NewMembers, source_bytes: int
+) -> tuple[NewMember | None, str]:
     """Return the member to bootstrap and an empty string, or None and the reason why no member qualifies.
 
     The member's node must have enough disk space and a Talos release that can restore the snapshot.
     """
     problems = []
-    for member in _in_order_of_bootstrap(planned.members):
-        problem = _why_not_target(on_node(assessment, member.node), source_bytes=source_bytes)
+    for member in _sort_for_bootstrap(planned.members):
+        problem = _bootstrap_obstacle(member_on_node(assessment, member.node), source_bytes=source_bytes)
         if not problem:
             return member, ""
         problems.append(problem)
     return None, combine_problems(problems) or "no node is available to bootstrap the cluster"
 
 
-def _in_order_of_bootstrap(members: Sequence[NewMember]) -> list[NewMember]:
+def _sort_for_bootstrap(members: Sequence[NewMember]) -> list[NewMember]:
     """Sort the members by address, then move the member with the lowest address to the end.
 
     Up to Talos 1.13, a joining node requests its promotion from each address in ascending order. It waits 45 s after
@@ -250,16 +261,16 @@ def _in_order_of_bootstrap(members: Sequence[NewMember]) -> list[NewMember]:
     return [*ordered[1:], *ordered[:1]]
 
 
-def on_node(assessment: Assessment, node: str) -> MemberAssessment:
+def member_on_node(assessment: Assessment, node: str) -> MemberAssessment:
     return next(member for member in assessment.members if member.node == node)
 
 
-def effects_of_new_cluster(assessment: Assessment, planned: NewMembers) -> tuple[NodeEffect, ...]:
+def new_cluster_effects(assessment: Assessment, planned: NewMembers) -> tuple[NodeEffect, ...]:
     effects = []
     for new_member in planned.members:
-        member = on_node(assessment, new_member.node)
+        member = member_on_node(assessment, new_member.node)
         preparation = (
-            f"copy the etcd data to this machine, then {_wiped(member)}"
+            f"copy the etcd data to this machine, then {_describe_wipe(member)}"
             if member.has_data
             else "no wipe is needed, because the node has no etcd data"
         )
@@ -272,16 +283,16 @@ def effects_of_new_cluster(assessment: Assessment, planned: NewMembers) -> tuple
     return tuple(effects)
 
 
-def _wiped(member: MemberAssessment) -> str:
-    labels = _labels_of(member)
+def _describe_wipe(member: MemberAssessment) -> str:
+    labels = _wipe_labels(member)
     partitions = f"{' and '.join(labels)} partitions" if len(labels) > 1 else f"{labels[0]} partition"
     return f"wipe the {partitions}. This permanently deletes the node's pods, images and local volumes"
 
 
-def plan_new_cluster(plan: StepList, new_cluster: NewCluster) -> None:
+def plan_new_cluster(plan: StepList, new_cluster: NewClusterSpec) -> None:
     """Add the steps that wipe all nodes, bootstrap one node, and wait for the others to join."""
     assessment = plan.assessment
-    nodes = new_cluster.planned.nodes
+    nodes = new_cluster.membership.nodes
     target = new_cluster.expected.members[0]
     with_data = [m for m in assessment.members if m.node in nodes and m.has_data]
     source_bytes = new_cluster.source.plain_size_bytes or 0
@@ -289,80 +300,84 @@ def plan_new_cluster(plan: StepList, new_cluster: NewCluster) -> None:
         steps.TalosPreflight,
         nodes=nodes,
         target=target.node,
-        target_bytes_needed=bytes_on_target(source_bytes),
+        target_bytes_needed=required_free_bytes(source_bytes),
         local_bytes_needed=local_bytes_needed(source_bytes, with_data),
         etcdutl_minor=new_cluster.etcdutl_minor,
     )
-    fetch_source(plan, new_cluster)
-    plan.begin_phase()
-    build_members(plan, new_cluster)
+    add_fetch_step(plan, new_cluster)
+    plan.start_phase()
+    add_build_steps(plan, new_cluster)
     plan.add_on_nodes(steps.TalosCopyData, [member.node for member in with_data])
 
-    plan.begin_phase()
+    plan.start_phase()
     for member in with_data:
-        plan.add(steps.TalosWipe, node=member.node, labels=_labels_of(member))
-    plan.add(steps.TalosAwaitReady, nodes=nodes, deadline_seconds=_READY_SECONDS)
+        plan.add(steps.TalosWipe, node=member.node, labels=_wipe_labels(member))
+    plan.add(steps.TalosAwaitReady, nodes=nodes, deadline_seconds=_READY_TIMEOUT_SECONDS)
 
     others = [node for node in nodes if node != target.node]
     plan.add(
         steps.TalosBootstrap,
         node=target.node,
         member=target.name,
-        labels=_labels_of(on_node(assessment, target.node)),
+        labels=_wipe_labels(member_on_node(assessment, target.node)),
         others=others,
-        deadline_seconds=_RESTORE_SECONDS + _RESTORE_SECONDS_PER_GIB * source_bytes / _GIB,
+        deadline_seconds=_RESTORE_TIMEOUT_SECONDS + _RESTORE_SECONDS_PER_GIB * source_bytes / _GIB,
     )
     if others:
         _await_members(plan, others, via=target.node)
-    end_alarms(plan, new_cluster)
-    plan.verify(new_cluster.planned.members, lowest_revision=new_cluster.lowest_revision)
-    plan.take_snapshot(why=WHY_FIRST_SNAPSHOT)
+    add_alarm_steps(plan, new_cluster)
+    plan.verify(new_cluster.membership.members, lowest_revision=new_cluster.lowest_revision)
+    plan.take_snapshot(why=FIRST_SNAPSHOT_REASON)
 
 
-def plan_kept_cluster(plan: StepList, candidate: Candidate) -> None:
+def plan_existing_cluster(plan: StepList, candidate: Candidate) -> None:
     """Add the steps for a recovery method that keeps the existing cluster."""
     assessment = plan.assessment
-    if candidate.way is Way.REPLACE:
+    if candidate.way is RecoveryMethod.REPLACE:
         _plan_replacement(plan, replaced_members(assessment, candidate.target))
         return
-    if candidate.way is Way.START:
-        started = _rebooted(assessment)
-        serving = _serving(assessment, [m for m in assessment.voters if m.verdict.answers or m in started])
+    if candidate.way is RecoveryMethod.START:
+        started = _members_to_reboot(assessment)
+        serving = _require_configured_members(
+            assessment, [m for m in assessment.voters if m.verdict.is_reachable or m in started]
+        )
         nodes = [member.node for member in started]
         plan.add(steps.TalosPreflight, nodes=nodes)
         plan.add_on_nodes(steps.TalosReboot, nodes)
         _await_members(plan, nodes, via=serving[0].node, may_be_absent=assessment.absent_ids(serving))
-        make_room_after_start(plan, started, serving)
+        free_space_after_start(plan, started, serving)
     else:  # The preflight is skipped, because it requires os:admin and these calls need only os:operator.
-        serving = _serving(assessment, assessment.answering)
+        serving = _require_configured_members(assessment, assessment.reachable_members)
         if Cause(candidate.target) is Cause.NO_SPACE:
-            plan.make_room(serving)
+            plan.clear_nospace_alarm(serving)
         else:
-            plan.disarm(("CORRUPT",), through=serving, why=WHY_FALSE_ALARM)
+            plan.disarm(("CORRUPT",), through=serving, why=FALSE_ALARM_REASON)
     plan.verify(serving)
-    plan.take_snapshot(why=WHY_SAVED_FIRST)
+    plan.take_snapshot(why=IMMEDIATE_SNAPSHOT_REASON)
 
 
 def _plan_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> None:
     """Add the steps that replace the members one at a time, because etcd allows only one learner."""
     assessment = plan.assessment
-    others = _serving(assessment, [m for m in assessment.voters if m.verdict.answers and m not in members])
+    others = _require_configured_members(
+        assessment, [m for m in assessment.voters if m.verdict.is_reachable and m not in members]
+    )
     plan.add(steps.TalosPreflight, nodes=[m.node for m in (*members, *others)])
-    save_before(plan, members)
+    snapshot_before_replacement(plan, members)
     plan.add_on_nodes(steps.TalosCopyData, [member.node for member in members if member.has_data])
-    for lost_voter in removed_along(assessment, members):
+    for lost_voter in lost_voters_to_remove(assessment, members):
         plan.remove_member(lost_voter, through=others)
     for member in members:
         plan.remove_member(member, through=others)
         if member.has_data:
-            plan.add_on_nodes(steps.TalosWipe, [member.node], labels=_labels_of(member))
+            plan.add_on_nodes(steps.TalosWipe, [member.node], labels=_wipe_labels(member))
         may_be_absent = assessment.absent_ids((*others, member))
         _await_members(plan, [member.node], via=others[0].node, may_be_absent=may_be_absent)
     verify_replaced(plan, members, others=others)
-    plan.take_snapshot(why=WHY_SNAPSHOT_AFTER)
+    plan.take_snapshot(why=SNAPSHOT_AFTER_REPLACEMENT_REASON)
 
 
-def _serving(assessment: Assessment, members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
+def _require_configured_members(assessment: Assessment, members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
     """Return the members that have a configured node.
 
     Raises NothingPossible if there are none, because the recovery monitors the cluster through such a node.
@@ -378,27 +393,27 @@ def _serving(assessment: Assessment, members: Sequence[MemberAssessment]) -> lis
 
 
 def _await_members(plan: StepList, nodes: Sequence[str], *, via: str, may_be_absent: Sequence[str] = ()) -> None:
-    deadline = _JOIN_SECONDS * max(1, len(nodes))
+    deadline = _JOIN_TIMEOUT_SECONDS * max(1, len(nodes))
     plan.add(steps.TalosAwaitMembers, via=via, nodes=nodes, may_be_absent=may_be_absent, deadline_seconds=deadline)
 
 
 # Obstacles to rebooting or wiping nodes
 
 
-def _forced_boots(members: Sequence[MemberAssessment]) -> str:
+def _force_new_cluster_obstacle(members: Sequence[MemberAssessment]) -> str:
     """Describe the nodes that would boot with `--force-new-cluster`, including the command to fix each node."""
     return combine_problems(
         hint(
-            m.why_not_started,
+            m.start_obstacle,
             "To edit the machine configuration, run:",
             ShellCommand(f"talosctl edit machineconfig --nodes {m.node}"),
         )
         for m in members
-        if m.why_not_started
+        if m.start_obstacle
     )
 
 
-def _wrong_machines(assessment: Assessment) -> Iterator[str]:
+def _machine_type_obstacles(assessment: Assessment) -> Iterator[str]:
     """Yield a problem description for each node whose machine type is `init` or `worker`."""
     for member in assessment.members:
         machine_type = member.talos.machine_type.value if member.talos is not None else ""
@@ -418,10 +433,10 @@ def _wrong_machines(assessment: Assessment) -> Iterator[str]:
             )
 
 
-def _unseen_data(assessment: Assessment) -> Iterator[str]:
+def _uninspected_data_obstacles(assessment: Assessment) -> Iterator[str]:
     """Yield a problem description for each member that was neither inspected nor declared lost."""
     for member in assessment.members:
-        if member.data is None and member.statement is not Statement.LOST:
+        if member.data is None and member.declaration is not UserDeclaration.LOST:
             reason = (
                 f"node {member.node} cannot be inspected" if member.node else "it does not match any configured node"
             )
@@ -434,25 +449,29 @@ def _unseen_data(assessment: Assessment) -> Iterator[str]:
             )
 
 
-def _cannot_reboot(members: Sequence[MemberAssessment]) -> Terms:
+def _check_can_reboot(members: Sequence[MemberAssessment]) -> Preconditions:
     """Return an obstacle and restart instructions if any of the members' nodes is a container."""
-    return _in_containers(members, lambda containers: restart_containers(m.name for m in containers))
+    return _check_no_containers(members, lambda containers: restart_containers_hint(m.name for m in containers))
 
 
-def _cannot_wipe(members: Sequence[MemberAssessment]) -> Terms:
+def _check_can_wipe(members: Sequence[MemberAssessment]) -> Preconditions:
     """Return an obstacle and replacement instructions if any of the nodes to wipe is a container."""
-    return _in_containers(members, lambda _: SAVE_AND_REPLACE_CONTAINERS)
+    return _check_no_containers(members, lambda _: SAVE_AND_REPLACE_CONTAINERS)
 
 
-def _in_containers(
+def _check_no_containers(
     members: Sequence[MemberAssessment], build_manual_step: Callable[[Sequence[MemberAssessment]], str]
-) -> Terms:
+) -> Preconditions:
     containers = [m for m in members if m.talos is not None and m.talos.release.is_container]
     nodes = ", ".join(m.node for m in containers)
-    return Terms(f"{IN_CONTAINER} ({nodes})", hands=(build_manual_step(containers),)) if containers else NO_TERMS
+    return (
+        Preconditions(f"{IN_CONTAINER} ({nodes})", manual_steps=(build_manual_step(containers),))
+        if containers
+        else NO_PRECONDITIONS
+    )
 
 
-def restart_containers(names: Iterable[str]) -> str:
+def restart_containers_hint(names: Iterable[str]) -> str:
     """Return a hint for restarting Talos containers, which is the equivalent of a reboot."""
     return hint(
         "Restart the containers from the host. This keeps their volumes:",
@@ -460,12 +479,12 @@ def restart_containers(names: Iterable[str]) -> str:
     )
 
 
-def _why_not_target(member: MemberAssessment, *, source_bytes: int) -> str:
+def _bootstrap_obstacle(member: MemberAssessment, *, source_bytes: int) -> str:
     """Return the reason why a snapshot cannot be restored on the member's node, or an empty string."""
     talos = member.talos
     if talos is None:
         return ""
-    if len(talos.advertised_addresses) > 1 and not talos.release.restores_with_many_addresses:
+    if len(talos.advertised_addresses) > 1 and not talos.release.can_restore_with_multiple_addresses:
         return hint(
             f"Talos {talos.release.tag} on {member.node} cannot restore a snapshot with multiple advertised "
             "addresses (siderolabs/talos#11257)",
@@ -474,18 +493,18 @@ def _why_not_target(member: MemberAssessment, *, source_bytes: int) -> str:
     when = " after the wipe" if member.has_data else ""
     return "; ".join(
         (
-            f"not enough disk space in {shortage.mounted_on} on {member.node} ({megabytes(shortage.free_bytes)} "
-            f"free{when}, {megabytes(shortage.needed_bytes)} required)"
+            f"not enough disk space in {shortage.mounted_on} on {member.node} ({format_size_estimate(shortage.free_bytes)} "
+            f"free{when}, {format_size_estimate(shortage.needed_bytes)} required)"
         )
-        for shortage in shortages(talos, source_bytes=source_bytes, is_wiped=member.has_data)
+        for shortage in find_disk_shortages(talos, source_bytes=source_bytes, is_wiped=member.has_data)
     )
 
 
-def _labels_of(member: MemberAssessment) -> tuple[str, ...]:
+def _wipe_labels(member: MemberAssessment) -> tuple[str, ...]:
     """Return the labels of the partitions that hold etcd data on the member's node."""
     return member.talos.wipe_labels if member.talos is not None else (EPHEMERAL,)
 
 
-def labels_anywhere(assessment: Assessment) -> tuple[str, ...]:
+def fallback_wipe_labels(assessment: Assessment) -> tuple[str, ...]:
     """Return the partition labels to wipe on an uninspected node, using the longest list of any known node."""
-    return max((_labels_of(member) for member in assessment.members), key=len, default=(EPHEMERAL,))
+    return max((_wipe_labels(member) for member in assessment.members), key=len, default=(EPHEMERAL,))

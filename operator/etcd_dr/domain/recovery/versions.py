@@ -6,16 +6,16 @@ from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from etcd_dr.domain.etcd_version import EtcdVersion, choose_version, get_programs, restore_tool
+from etcd_dr.domain.etcd_version import EtcdVersion, choose_version, install_etcd_hint, restore_tool
 from etcd_dr.domain.recovery.assessment import Assessment
-from etcd_dr.domain.recovery.candidate import NO_TERMS, Terms
+from etcd_dr.domain.recovery.candidate import NO_PRECONDITIONS, Preconditions
 from etcd_dr.domain.recovery.new_cluster import NewMembers
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 
 @dataclass(frozen=True, slots=True)
-class VersionFit:
+class VersionCompatibility:
     """The result of checking the nodes' etcd version against the source data.
 
     `server` is the lowest version on the nodes of the new cluster, or None if it is unknown.
@@ -23,28 +23,28 @@ class VersionFit:
 
     server: EtcdVersion | None
     note: str = ""
-    terms: Terms = NO_TERMS
+    preconditions: Preconditions = NO_PRECONDITIONS
 
     @property
     def minor(self) -> str | None:
-        return minor_text(self.server)
+        return format_minor_version(self.server)
 
 
-def minor_text(version: EtcdVersion | None) -> str | None:
+def format_minor_version(version: EtcdVersion | None) -> str | None:
     """Return the major and minor version, such as `3.5` for 3.5.30."""
     return None if version is None else f"{version.major}.{version.minor}"
 
 
-def common_version(texts: list[str | None]) -> str | None:
+def most_common_version(texts: list[str | None]) -> str | None:
     """Return the most common version, preferring the lower one in a tie, or None if no version is known."""
     counts = Counter(v for v in (EtcdVersion.parse(text) for text in texts if text) if v is not None)
     best = min(counts, key=lambda version: (-counts[version], version), default=None)
     return None if best is None else str(best)
 
 
-def fit_versions(
+def check_version_compatibility(
     assessment: Assessment, planned: NewMembers, snapshot: Snapshot | None, *, allow_other_minor: bool
-) -> VersionFit:
+) -> VersionCompatibility:
     """Check that the nodes' etcd version can use the snapshot. `snapshot` is None for a rebuild from a member.
 
     The restore tool, the server and the snapshot should have the same minor version (etcd-io/etcd#13070). A snapshot
@@ -52,39 +52,43 @@ def fit_versions(
     `--other-minor`. etcd 3.6 and later reject newer data with "invalid downgrade" (server/etcdserver/version), and
     older versions may not understand its records.
     """
-    server, note = _servers(assessment, planned)
+    server, note = _lowest_node_version(assessment, planned)
     if server is None or snapshot is None:
-        return VersionFit(server, note)
+        return VersionCompatibility(server, note)
     snapshot_version = server_version(snapshot.manifest)
     if snapshot_version is None:
-        return VersionFit(server, note or "the snapshot's etcd version is unknown")
+        return VersionCompatibility(server, note or "the snapshot's etcd version is unknown")
     minor_distance = (server.major - snapshot_version.major) * 100 + server.minor - snapshot_version.minor
     if minor_distance == 0:
-        return VersionFit(server, note)
-    difference = f"the snapshot is from etcd {minor_text(snapshot_version)}, but the nodes run etcd {server}"
+        return VersionCompatibility(server, note)
+    difference = f"the snapshot is from etcd {format_minor_version(snapshot_version)}, but the nodes run etcd {server}"
     if 0 <= minor_distance <= 1 or allow_other_minor:
-        return VersionFit(server, difference)
-    return VersionFit(server, note, Terms.flag("--other-minor", difference))
+        return VersionCompatibility(server, difference)
+    return VersionCompatibility(server, note, Preconditions.require_flags("--other-minor", difference))
 
 
-def tool_terms(tools: Sequence[EtcdVersion] | None, compatibility: VersionFit, *, must_bump: bool) -> Terms:
+def check_restore_tools(
+    tools: Sequence[EtcdVersion] | None, compatibility: VersionCompatibility, *, must_bump: bool
+) -> Preconditions:
     """Return the obstacle or required flag if no suitable restore tool is installed.
 
     `tools` lists the installed versions. If it is None, the check is skipped.
     """
     if tools is None or choose_version(tools, compatibility.server, must_bump=must_bump) is not None:
-        return NO_TERMS
+        return NO_PRECONDITIONS
     installed = ", ".join(map(str, sorted(tools))) or "none"
     ability = " with revision bump support (3.4.27, 3.5.10 or later)" if must_bump else ""
     for_version = f" for etcd {compatibility.minor}" if compatibility.minor else ""
     tool = f"{restore_tool(compatibility.server)}{for_version}{ability}"
     reason = f"cannot find {tool} on this machine (installed versions: {installed})"
     if must_bump and choose_version(tools, compatibility.server, must_bump=False) is not None:
-        return Terms.flag("--no-bump", f"{reason}. Without a revision bump, you must restart every etcd client")
-    return Terms(reason, hands=(get_programs(compatibility.server),))
+        return Preconditions.require_flags(
+            "--no-bump", f"{reason}. Without a revision bump, you must restart every etcd client"
+        )
+    return Preconditions(reason, manual_steps=(install_etcd_hint(compatibility.server),))
 
 
-def _servers(assessment: Assessment, planned: NewMembers) -> tuple[EtcdVersion | None, str]:
+def _lowest_node_version(assessment: Assessment, planned: NewMembers) -> tuple[EtcdVersion | None, str]:
     """Return the lowest etcd version on the planned nodes, and a note if their minor versions differ."""
     texts = [m.version for m in assessment.members if m.node in planned.nodes and m.version]
     versions = sorted({v for v in map(EtcdVersion.parse, texts) if v is not None})

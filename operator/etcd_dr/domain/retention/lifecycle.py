@@ -13,7 +13,7 @@ from math import ceil
 
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.policy import RetentionPolicy
-from etcd_dr.domain.text import count, plain, size
+from etcd_dr.domain.text import escape_unprintable, format_count, format_size
 
 EXPIRES = "store.lifecycle_expires"
 ARCHIVES = "store.lifecycle_archives"
@@ -140,10 +140,10 @@ def matches_any_size(action: LifecycleAction, sizes_bytes: Collection[int]) -> b
 
 def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> LifecycleProblem:
     """Return the problem to report for a conflicting action."""
-    rule = f'lifecycle rule "{plain(action.rule_id)}"' if action.rule_id else "an unnamed lifecycle rule"
+    rule = f'lifecycle rule "{escape_unprintable(action.rule_id)}"' if action.rule_id else "an unnamed lifecycle rule"
     objects = retained.name + _format_filter(action, retained.folder)
     if action.after_days is not None:
-        when = f"after {count(action.after_days, 'day')}"
+        when = f"after {format_count(action.after_days, 'day')}"
     else:
         when = f"from {action.from_date:%Y-%m-%d} onward, regardless of age"
     next_step = f"Change the rule so that it does not match {retained.folder}"
@@ -153,7 +153,7 @@ def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> Lif
         summary = f"{rule} of the bucket deletes {objects} {when}, but {retained.reason}"
         return LifecycleProblem(EXPIRES, summary, f"{next_step}.", action.rule_id)
     summary = (
-        f"{rule} of the bucket moves {objects} to the archive storage class {plain(action.archive_class)} {when}, but "
+        f"{rule} of the bucket moves {objects} to the archive storage class {escape_unprintable(action.archive_class)} {when}, but "
         f"{retained.reason}. Archived objects cannot be read until they are restored, which can take hours"
     )
     next_step += ", or use a storage class with instant access, such as GLACIER_IR."
@@ -163,13 +163,13 @@ def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> Lif
 def _format_filter(action: LifecycleAction, folder: str) -> str:
     conditions = []
     if not folder.startswith(action.prefix):
-        conditions.append(f"with the prefix {plain(action.prefix)}")
+        conditions.append(f"with the prefix {escape_unprintable(action.prefix)}")
     if action.larger_than_bytes is not None:
-        conditions.append(f"larger than {size(action.larger_than_bytes)}")
+        conditions.append(f"larger than {format_size(action.larger_than_bytes)}")
     if action.smaller_than_bytes is not None:
-        conditions.append(f"smaller than {size(action.smaller_than_bytes)}")
+        conditions.append(f"smaller than {format_size(action.smaller_than_bytes)}")
     return f" (objects {' and '.join(conditions)})" if conditions else ""
 
 
 def _format_days(age: timedelta) -> str:
-    return count(ceil(age / _DAY), "day")
+    return format_count(ceil(age / _DAY), "day")

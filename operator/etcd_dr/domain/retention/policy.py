@@ -39,16 +39,16 @@ from enum import StrEnum
 from itertools import groupby
 
 from etcd_dr.domain.changes.change_log import is_usable_base
-from etcd_dr.domain.changes.retention import KeptLog, bases_to_keep
-from etcd_dr.domain.clock_skew import is_ahead
+from etcd_dr.domain.changes.retention import RetainedLog, bases_to_keep
+from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.catalogue import Catalogue, UnreadableEntry, misdated
-from etcd_dr.domain.snapshots.new_beginning import find_new_beginnings
-from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry, find_misdated
+from etcd_dr.domain.snapshots.cluster_reset import find_resets
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import duration
+from etcd_dr.domain.snapshots.verification import VerificationLevel
+from etcd_dr.domain.text import format_duration
 
-LONGEST_CLAIM = timedelta(days=400)
+MAX_UNSIGNED_PROTECTION = timedelta(days=400)
 """The maximum age up to which an unsigned snapshot is protected by its own metadata, such as a drill result.
 
 The age is measured from the newest verified snapshot.
@@ -57,21 +57,21 @@ _DAY = timedelta(days=1)
 _HORIZON_DAYS = 3700
 
 
-class ReasonCode(StrEnum):
+class RetentionReasonCode(StrEnum):
     """The reason for a retention decision. All codes except `remove.*` keep the snapshot."""
 
     EVERYTHING = "policy.empty"
-    NOTHING_PROVEN = "safety.nothing_proven"
-    NEWEST_PROVEN = "safety.newest_proven"
+    NOTHING_VERIFIED = "safety.nothing_proven"
+    NEWEST_VERIFIED = "safety.newest_proven"
     RESTORE_POINT = "safety.restore_point"
-    UNPROVEN_GAP = "safety.newer_than_proven"
+    NEWER_THAN_VERIFIED = "safety.newer_than_proven"
     EVIDENCE = "safety.evidence"
     PINNED = "safety.pinned"
     OTHER_CLUSTER = "safety.other_cluster"
     FUTURE = "safety.future"
     MISDATED = "safety.misdated"
     CLOCK_BEHIND = "safety.clock_behind"
-    NEW_BEGINNING = "safety.new_beginning"
+    CLUSTER_RESET = "safety.new_beginning"
     LAST = "keep.last"
     HOURLY = "keep.hourly"
     DAILY = "keep.daily"
@@ -80,29 +80,34 @@ class ReasonCode(StrEnum):
     YEARLY = "keep.yearly"
     WITHIN = "keep.within"
     CHANGES = "keep.changes"
-    ENOUGH_ROOM = "keep.enough_room"
+    ENOUGH_SPACE = "keep.enough_room"
 
     REPRESENTED = "remove.represented"
     BEYOND = "remove.beyond"
 
 
-_REMOVING = (ReasonCode.REPRESENTED, ReasonCode.BEYOND)
-_MISPLACED = {ReasonCode.FUTURE, ReasonCode.MISDATED, ReasonCode.OTHER_CLUSTER}
-_CLAIMED = (ReasonCode.FUTURE, ReasonCode.MISDATED, ReasonCode.CLOCK_BEHIND, ReasonCode.EVIDENCE)
+_REMOVAL_CODES = (RetentionReasonCode.REPRESENTED, RetentionReasonCode.BEYOND)
+_UNRELIABLE_CODES = {RetentionReasonCode.FUTURE, RetentionReasonCode.MISDATED, RetentionReasonCode.OTHER_CLUSTER}
+_SELF_REPORTED_CODES = (
+    RetentionReasonCode.FUTURE,
+    RetentionReasonCode.MISDATED,
+    RetentionReasonCode.CLOCK_BEHIND,
+    RetentionReasonCode.EVIDENCE,
+)
 
 
 @dataclass(frozen=True, slots=True)
-class KeepReason:
+class RetentionReason:
     """A reason to keep or remove a snapshot, with a human-readable explanation."""
 
-    code: ReasonCode
+    code: RetentionReasonCode
     detail: str
 
     def __str__(self) -> str:
         return self.detail
 
 
-_Rule = Callable[[Snapshot], KeepReason | None]
+_Rule = Callable[[Snapshot], RetentionReason | None]
 _BucketOf = Callable[[Snapshot], str]
 
 
@@ -135,7 +140,7 @@ class RetentionDecision:
 
     snapshot: Snapshot
     is_kept: bool
-    reasons: tuple[KeepReason, ...]
+    reasons: tuple[RetentionReason, ...]
 
     @property
     def id(self) -> SnapshotId:
@@ -164,7 +169,8 @@ class RetentionPlan:
         return tuple(
             decision.snapshot
             for decision in self.kept
-            if is_usable_base(decision.snapshot) and not {reason.code for reason in decision.reasons} & _MISPLACED
+            if is_usable_base(decision.snapshot)
+            and not {reason.code for reason in decision.reasons} & _UNRELIABLE_CODES
         )
 
     @property
@@ -172,9 +178,9 @@ class RetentionPlan:
         """The stored size of the snapshots to remove, including their companion files."""
         return sum(decision.snapshot.stored_bytes for decision in self.removed)
 
-    def freeing(self, size_bytes: int) -> RetentionPlan:
+    def limited_to(self, size_bytes: int) -> RetentionPlan:
         """Return a plan that removes only as many snapshots as needed to free `size_bytes`, oldest first."""
-        enough = KeepReason(ReasonCode.ENOUGH_ROOM, "enough space is freed by removing older snapshots")
+        enough = RetentionReason(RetentionReasonCode.ENOUGH_SPACE, "enough space is freed by removing older snapshots")
         decisions = []
         freed = 0
         for decision in self.decisions:
@@ -189,12 +195,12 @@ class RetentionPlan:
 
 
 def decide_retention(
-    catalogue: Catalogue,
+    catalog: Catalog,
     policy: RetentionPolicy,
     *,
     now: datetime,
-    changes: KeptLog | None = None,
-    one_is_coming: bool = False,
+    changes: RetainedLog | None = None,
+    reserve_for_next: bool = False,
 ) -> RetentionPlan:
     """Apply a retention policy to a catalog.
 
@@ -203,150 +209,164 @@ def decide_retention(
     """
     # During an unresolved cluster reset, the snapshots with and without the original data are evaluated separately.
     # The next snapshot belongs to the group of the cluster that is running now.
-    next_has_data = catalogue.new_beginning is None
+    next_has_data = catalog.unresolved_reset is None
     decisions = []
     for has_data in (True, False):
-        decisions += _decisions(
-            [snapshot for snapshot in catalogue.snapshots if catalogue.counts(snapshot) is has_data],
+        decisions += _decide_group(
+            [snapshot for snapshot in catalog.snapshots if catalog.has_cluster_data(snapshot) is has_data],
             policy,
-            cluster=catalogue.cluster,
+            cluster=catalog.cluster,
             now=now,
             changes=changes,
-            one_is_coming=one_is_coming and has_data is next_has_data,
+            reserve_for_next=reserve_for_next and has_data is next_has_data,
         )
 
     details = {}
-    for reset in find_new_beginnings(catalogue.snapshots):
+    for reset in find_resets(catalog.snapshots):
         details[reset.last.summary.id] = "last snapshot before the cluster was bootstrapped again with empty data"
         details[reset.first.summary.id] = "first snapshot after the cluster was bootstrapped again with empty data"
-    decisions = [_also_kept(decision, details.get(decision.snapshot.summary.id)) for decision in decisions]
+    decisions = [_keep_for_reset(decision, details.get(decision.snapshot.summary.id)) for decision in decisions]
 
-    if catalogue.unsigned:
-        unsigned_ids = {snapshot.summary.id for snapshot in catalogue.unsigned}
-        combined = _decisions(catalogue.everything, policy, cluster=catalogue.cluster, now=now)
-        newest = catalogue.newest_proven
+    if catalog.unsigned:
+        unsigned_ids = {snapshot.summary.id for snapshot in catalog.unsigned}
+        combined = _decide_group(catalog.all_snapshots, policy, cluster=catalog.cluster, now=now)
+        newest = catalog.newest_verified
         decisions += [
-            _without_claims(decision, newest) for decision in combined if decision.snapshot.summary.id in unsigned_ids
+            _expire_unsigned_protection(decision, newest)
+            for decision in combined
+            if decision.snapshot.summary.id in unsigned_ids
         ]
 
     decisions.sort(key=lambda decision: decision.snapshot.order)
-    return RetentionPlan(cluster=catalogue.cluster, decisions=tuple(decisions), unreadable=catalogue.unreadable)
+    return RetentionPlan(cluster=catalog.cluster, decisions=tuple(decisions), unreadable=catalog.unreadable)
 
 
-def _also_kept(decision: RetentionDecision, detail: str | None) -> RetentionDecision:
+def _keep_for_reset(decision: RetentionDecision, detail: str | None) -> RetentionDecision:
     """Keep the snapshot because of a cluster reset, unless `detail` is None."""
     if not detail:
         return decision
-    return _decision(decision.snapshot, [KeepReason(ReasonCode.NEW_BEGINNING, detail), *decision.reasons])
+    return _decision(decision.snapshot, [RetentionReason(RetentionReasonCode.CLUSTER_RESET, detail), *decision.reasons])
 
 
-def _decisions(
+def _decide_group(
     group: Iterable[Snapshot],
     policy: RetentionPolicy,
     *,
     cluster: str,
     now: datetime,
-    changes: KeptLog | None = None,
-    one_is_coming: bool = False,
+    changes: RetainedLog | None = None,
+    reserve_for_next: bool = False,
 ) -> list[RetentionDecision]:
     """Apply the policy to one group of snapshots, and return the decisions oldest first."""
     snapshots = sorted(group, key=lambda snapshot: snapshot.order, reverse=True)
-    reasons: dict[str, list[KeepReason]] = {snapshot.summary.id: [] for snapshot in snapshots}
+    reasons: dict[str, list[RetentionReason]] = {snapshot.summary.id: [] for snapshot in snapshots}
     eligible = []
-    conflicts = misdated(snapshots)
+    conflicts = find_misdated(snapshots)
     for snapshot in snapshots:
-        exemptions = list(_peculiarities(snapshot, cluster=cluster, now=now))
+        exemptions = list(_exemptions(snapshot, cluster=cluster, now=now))
         if other := conflicts.get(snapshot.summary.id):
             exemptions.append(
-                KeepReason(
-                    ReasonCode.MISDATED,
+                RetentionReason(
+                    RetentionReasonCode.MISDATED,
                     f"unreliable timestamp: the file's modification time conflicts with snapshot {other.id}",
                 )
             )
         reasons[snapshot.summary.id] += exemptions
-        if all(reason.code is ReasonCode.PINNED for reason in exemptions):
+        if all(reason.code is RetentionReasonCode.PINNED for reason in exemptions):
             eligible.append(snapshot)
-    newest = next((snapshot for snapshot in eligible if snapshot.is_proven), None)
-    simulated = (_as_if_taken(newest, now),) if one_is_coming and newest is not None else ()
-    rules = [*_safety_rules(eligible, policy), *_policy_rules(eligible, policy, coming=simulated)]
+    newest = next((snapshot for snapshot in eligible if snapshot.is_verified), None)
+    simulated = (_simulate_snapshot(newest, now),) if reserve_for_next and newest is not None else ()
+    rules = [*_safety_rules(eligible, policy), *_policy_rules(eligible, policy, simulated=simulated)]
     if changes is not None and changes.log.spans:
-        rules.append(_needed_by(changes, eligible, policy))
+        rules.append(_change_log_rule(changes, eligible, policy))
     for snapshot in eligible:
         reasons[snapshot.summary.id] += [reason for rule in rules if (reason := rule(snapshot))]
     return [_decision(snapshot, reasons[snapshot.summary.id]) for snapshot in reversed(snapshots)]
 
 
-def _decision(snapshot: Snapshot, reasons: Sequence[KeepReason]) -> RetentionDecision:
-    keeping = tuple(reason for reason in reasons if reason.code not in _REMOVING)
+def _decision(snapshot: Snapshot, reasons: Sequence[RetentionReason]) -> RetentionDecision:
+    keeping = tuple(reason for reason in reasons if reason.code not in _REMOVAL_CODES)
     return RetentionDecision(snapshot, is_kept=bool(keeping), reasons=keeping or tuple(reasons))
 
 
-def _without_claims(decision: RetentionDecision, newest: Snapshot | None) -> RetentionDecision:
+def _expire_unsigned_protection(decision: RetentionDecision, newest: Snapshot | None) -> RetentionDecision:
     """Drop the reasons that rely on an unsigned snapshot's own metadata after `MAX_UNSIGNED_PROTECTION`."""
-    if not decision.is_kept or newest is None or newest.taken_at - decision.snapshot.taken_at <= LONGEST_CLAIM:
+    if (
+        not decision.is_kept
+        or newest is None
+        or newest.taken_at - decision.snapshot.taken_at <= MAX_UNSIGNED_PROTECTION
+    ):
         return decision
-    reasons = [reason for reason in decision.reasons if reason.code not in _CLAIMED]
-    expired = KeepReason(
-        ReasonCode.BEYOND,
-        f"unsigned snapshot is more than {LONGEST_CLAIM.days} days older than the newest verified snapshot",
+    reasons = [reason for reason in decision.reasons if reason.code not in _SELF_REPORTED_CODES]
+    expired = RetentionReason(
+        RetentionReasonCode.BEYOND,
+        f"unsigned snapshot is more than {MAX_UNSIGNED_PROTECTION.days} days older than the newest verified snapshot",
     )
     return _decision(decision.snapshot, reasons or [expired])
 
 
-def _peculiarities(snapshot: Snapshot, *, cluster: str, now: datetime) -> Iterator[KeepReason]:
+def _exemptions(snapshot: Snapshot, *, cluster: str, now: datetime) -> Iterator[RetentionReason]:
     """Yield the reasons to keep a snapshot that depend on neither the policy nor other snapshots."""
     if snapshot.pin is not None:
         detail = f": {snapshot.pin.reason}" if snapshot.pin.reason else ""
-        yield KeepReason(ReasonCode.PINNED, f"pinned by {snapshot.pin.by}{detail}")
+        yield RetentionReason(RetentionReasonCode.PINNED, f"pinned by {snapshot.pin.by}{detail}")
     if snapshot.summary.cluster != cluster:
-        yield KeepReason(ReasonCode.OTHER_CLUSTER, f"the manifest belongs to cluster {snapshot.summary.cluster!r}")
-    if is_ahead(snapshot.summary.taken_at, now=now):
-        yield KeepReason(
-            ReasonCode.FUTURE,
+        yield RetentionReason(
+            RetentionReasonCode.OTHER_CLUSTER, f"the manifest belongs to cluster {snapshot.summary.cluster!r}"
+        )
+    if is_in_future(snapshot.summary.taken_at, now=now):
+        yield RetentionReason(
+            RetentionReasonCode.FUTURE,
             f"dated in the future ({snapshot.summary.taken_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC)",
         )
 
 
 def _safety_rules(eligible: Sequence[Snapshot], policy: RetentionPolicy) -> Iterator[_Rule]:
     """Yield the rules that protect the snapshots that a recovery would use. `eligible` is ordered newest first."""
-    verified = [snapshot for snapshot in eligible if snapshot.is_proven]
+    verified = [snapshot for snapshot in eligible if snapshot.is_verified]
     if not verified:
-        yield lambda _: KeepReason(ReasonCode.NOTHING_PROVEN, "no snapshot is verified, so all snapshots are kept")
+        yield lambda _: RetentionReason(
+            RetentionReasonCode.NOTHING_VERIFIED, "no snapshot is verified, so all snapshots are kept"
+        )
         return
     newest = verified[0]
     protected = {
         snapshot.summary.id: rank for rank, snapshot in enumerate(verified[: max(policy.min_restore_points, 1)], 1)
     }
 
-    def restore_point(snapshot: Snapshot) -> KeepReason | None:
+    def restore_point(snapshot: Snapshot) -> RetentionReason | None:
         if snapshot.summary.id == newest.summary.id:
-            return KeepReason(ReasonCode.NEWEST_PROVEN, "newest verified snapshot")
+            return RetentionReason(RetentionReasonCode.NEWEST_VERIFIED, "newest verified snapshot")
         rank = protected.get(snapshot.summary.id)
         if not rank:
             return None
-        return KeepReason(ReasonCode.RESTORE_POINT, f"verified restore point ({rank} of {len(protected)})")
+        return RetentionReason(
+            RetentionReasonCode.RESTORE_POINT, f"verified restore point ({rank} of {len(protected)})"
+        )
 
-    def newer_than_verified(snapshot: Snapshot) -> KeepReason | None:
+    def newer_than_verified(snapshot: Snapshot) -> RetentionReason | None:
         if snapshot.order <= newest.order:
             return None
-        return KeepReason(ReasonCode.UNPROVEN_GAP, f"newer than the newest verified snapshot, {newest.summary.id}")
+        return RetentionReason(
+            RetentionReasonCode.NEWER_THAN_VERIFIED, f"newer than the newest verified snapshot, {newest.summary.id}"
+        )
 
-    def slow_clock(snapshot: Snapshot) -> KeepReason | None:
+    def slow_clock(snapshot: Snapshot) -> RetentionReason | None:
         summary = snapshot.summary
         newest_summary = newest.summary
         if summary.cluster_id is None or summary.cluster_id != newest_summary.cluster_id:
             return None
         if summary.revision <= newest_summary.revision or snapshot.order > newest.order:
             return None
-        return KeepReason(
-            ReasonCode.CLOCK_BEHIND,
+        return RetentionReason(
+            RetentionReasonCode.CLOCK_BEHIND,
             f"possible clock error: has a higher revision ({summary.revision}) than the newest verified snapshot",
         )
 
-    yield from (restore_point, newer_than_verified, slow_clock, _evidence(eligible))
+    yield from (restore_point, newer_than_verified, slow_clock, _evidence_rule(eligible))
 
 
-def _evidence(eligible: Sequence[Snapshot]) -> _Rule:
+def _evidence_rule(eligible: Sequence[Snapshot]) -> _Rule:
     """Return a rule that keeps the undamaged snapshots that were most recently drilled or decrypted."""
     drilled = []
     measured = []
@@ -359,8 +379,8 @@ def _evidence(eligible: Sequence[Snapshot]) -> _Rule:
             drilled.append((verification.at, snapshot))
             if verification.drill and verification.drill.rto_seconds:
                 measured.append((verification.at, snapshot))
-        if snapshot.summary.is_encrypted and snapshot.opened_at is not None:
-            decrypted.append((snapshot.opened_at, snapshot))
+        if snapshot.summary.is_encrypted and snapshot.decrypted_at is not None:
+            decrypted.append((snapshot.decrypted_at, snapshot))
 
     candidates = {
         "used by the latest successful drill": drilled,
@@ -373,37 +393,37 @@ def _evidence(eligible: Sequence[Snapshot]) -> _Rule:
             _, snapshot = max(dated, key=lambda pair: (pair[0], pair[1].order))
             details.setdefault(snapshot.summary.id, detail)
 
-    def evidence(snapshot: Snapshot) -> KeepReason | None:
+    def evidence(snapshot: Snapshot) -> RetentionReason | None:
         detail = details.get(snapshot.summary.id)
-        return KeepReason(ReasonCode.EVIDENCE, detail) if detail else None
+        return RetentionReason(RetentionReasonCode.EVIDENCE, detail) if detail else None
 
     return evidence
 
 
-def _needed_by(changes: KeptLog, eligible: Sequence[Snapshot], policy: RetentionPolicy) -> _Rule:
+def _change_log_rule(changes: RetainedLog, eligible: Sequence[Snapshot], policy: RetentionPolicy) -> _Rule:
     """Return a rule that keeps the snapshots that the change log needs."""
     needed = bases_to_keep(changes, eligible[::-1], time_zone=policy.time_zone)
 
-    def base(snapshot: Snapshot) -> KeepReason | None:
+    def base(snapshot: Snapshot) -> RetentionReason | None:
         detail = needed.get(snapshot.summary.id)
-        return KeepReason(ReasonCode.CHANGES, detail) if detail else None
+        return RetentionReason(RetentionReasonCode.CHANGES, detail) if detail else None
 
     return base
 
 
 def _policy_rules(
-    eligible: Sequence[Snapshot], policy: RetentionPolicy, *, coming: tuple[Snapshot, ...] = ()
+    eligible: Sequence[Snapshot], policy: RetentionPolicy, *, simulated: tuple[Snapshot, ...] = ()
 ) -> Iterator[_Rule]:
     if policy.is_empty:
-        yield lambda _: KeepReason(
-            ReasonCode.EVERYTHING, "no retention policy is configured, so all snapshots are kept"
+        yield lambda _: RetentionReason(
+            RetentionReasonCode.EVERYTHING, "no retention policy is configured, so all snapshots are kept"
         )
         return
     for counted in _counted_rules(policy):
         if counted.count:
-            yield counted.over([*coming, *eligible])
+            yield counted.bind([*simulated, *eligible])
     if policy.keep_within is not None:
-        yield _within([*coming, *eligible], policy.keep_within)
+        yield _keep_within_rule([*simulated, *eligible], policy.keep_within)
 
 
 def _counted_rules(policy: RetentionPolicy) -> tuple[_CountedRule, ...]:
@@ -411,13 +431,13 @@ def _counted_rules(policy: RetentionPolicy) -> tuple[_CountedRule, ...]:
         return lambda snapshot: snapshot.taken_at.astimezone(policy.time_zone).strftime(pattern)
 
     return (
-        _CountedRule(ReasonCode.LAST, policy.keep_last, lambda snapshot: snapshot.summary.id),
+        _CountedRule(RetentionReasonCode.LAST, policy.keep_last, lambda snapshot: snapshot.summary.id),
         # The UTC offset distinguishes the two occurrences of the hour that repeats when daylight saving time ends.
-        _CountedRule(ReasonCode.HOURLY, policy.keep_hourly, local("%Y-%m-%d %H:00 %z")),
-        _CountedRule(ReasonCode.DAILY, policy.keep_daily, local("%Y-%m-%d")),
-        _CountedRule(ReasonCode.WEEKLY, policy.keep_weekly, local("%G-W%V")),
-        _CountedRule(ReasonCode.MONTHLY, policy.keep_monthly, local("%Y-%m")),
-        _CountedRule(ReasonCode.YEARLY, policy.keep_yearly, local("%Y")),
+        _CountedRule(RetentionReasonCode.HOURLY, policy.keep_hourly, local("%Y-%m-%d %H:00 %z")),
+        _CountedRule(RetentionReasonCode.DAILY, policy.keep_daily, local("%Y-%m-%d")),
+        _CountedRule(RetentionReasonCode.WEEKLY, policy.keep_weekly, local("%G-W%V")),
+        _CountedRule(RetentionReasonCode.MONTHLY, policy.keep_monthly, local("%Y-%m")),
+        _CountedRule(RetentionReasonCode.YEARLY, policy.keep_yearly, local("%Y")),
     )
 
 
@@ -425,109 +445,114 @@ def _counted_rules(policy: RetentionPolicy) -> tuple[_CountedRule, ...]:
 class _CountedRule:
     """Keeps the best snapshot of each period, newest first, until it has kept `count` verified snapshots."""
 
-    code: ReasonCode
+    code: RetentionReasonCode
     count: int
     bucket_of: _BucketOf
 
-    def over(self, judged: Sequence[Snapshot]) -> _Rule:
+    def bind(self, eligible: Sequence[Snapshot]) -> _Rule:
         """Return the rule for the given snapshots, which must be ordered newest first."""
-        kept: dict[str, KeepReason] = {}
+        kept: dict[str, RetentionReason] = {}
         representatives: dict[str, str] = {}
         counted = 0
-        for bucket, group in groupby(judged, key=self.bucket_of):
+        for bucket, group in groupby(eligible, key=self.bucket_of):
             if counted == self.count:
                 break
             members = list(group)
-            best = min(members, key=_worth)
-            counted += best.is_proven
-            kept[best.summary.id] = self._keeping(best, bucket, counted)
+            best = min(members, key=_preference)
+            counted += best.is_verified
+            kept[best.summary.id] = self._keep_reason(best, bucket, counted)
             representatives |= {snapshot.summary.id: best.summary.id for snapshot in members}
         return lambda snapshot: (
-            kept.get(snapshot.summary.id) or self._removing(representatives.get(snapshot.summary.id))
+            kept.get(snapshot.summary.id) or self._removal_reason(representatives.get(snapshot.summary.id))
         )
 
     @property
-    def _word(self) -> str:
+    def _name(self) -> str:
         return self.code.removeprefix("keep.")
 
-    def _keeping(self, best: Snapshot, bucket: str, counted: int) -> KeepReason:
-        label = self._word if self.code is ReasonCode.LAST else f"{self._word} {bucket}"
-        if best.is_proven:
+    def _keep_reason(self, best: Snapshot, bucket: str, counted: int) -> RetentionReason:
+        label = self._name if self.code is RetentionReasonCode.LAST else f"{self._name} {bucket}"
+        if best.is_verified:
             note = f"{counted} of {self.count}"
         elif best.is_damaged:
             note = "damaged, not counted"
         else:
             note = "not verified, not counted"
-        return KeepReason(self.code, f"{label} ({note})")
+        return RetentionReason(self.code, f"{label} ({note})")
 
-    def _removing(self, representative: str | None) -> KeepReason:
+    def _removal_reason(self, representative: str | None) -> RetentionReason:
         if representative is None:
-            return KeepReason(ReasonCode.BEYOND, f"{self._word}: exceeds the limit of {self.count}")
-        return KeepReason(ReasonCode.REPRESENTED, f"{self._word}: period already covered by {representative}")
+            return RetentionReason(RetentionReasonCode.BEYOND, f"{self._name}: exceeds the limit of {self.count}")
+        return RetentionReason(
+            RetentionReasonCode.REPRESENTED, f"{self._name}: period already covered by {representative}"
+        )
 
 
-def _within(eligible: Sequence[Snapshot], length: timedelta) -> _Rule:
-    newest = next((snapshot.taken_at for snapshot in eligible if snapshot.is_proven), None)
+def _keep_within_rule(eligible: Sequence[Snapshot], length: timedelta) -> _Rule:
+    newest = next((snapshot.taken_at for snapshot in eligible if snapshot.is_verified), None)
 
-    def rule(snapshot: Snapshot) -> KeepReason:
+    def rule(snapshot: Snapshot) -> RetentionReason:
         if newest is None or snapshot.taken_at >= newest - length:
-            return KeepReason(ReasonCode.WITHIN, f"within {duration(length)} of the newest verified snapshot")
-        return KeepReason(
-            ReasonCode.BEYOND, f"more than {duration(length)} older than the newest verified snapshot (keep_within)"
+            return RetentionReason(
+                RetentionReasonCode.WITHIN, f"within {format_duration(length)} of the newest verified snapshot"
+            )
+        return RetentionReason(
+            RetentionReasonCode.BEYOND,
+            f"more than {format_duration(length)} older than the newest verified snapshot (keep_within)",
         )
 
     return rule
 
 
-def _worth(snapshot: Snapshot) -> int:
+def _preference(snapshot: Snapshot) -> int:
     """Rank verified snapshots first and damaged snapshots last. On a tie, `min` picks the first, newest snapshot."""
-    if snapshot.is_proven:
+    if snapshot.is_verified:
         return 0
     return 2 if snapshot.is_damaged else 1
 
 
 @dataclass(frozen=True, slots=True)
-class Stay:
+class RetentionForecast:
     """The approximate date on which the last of a set of snapshots will be removed.
 
     If one of them is kept for more than ten years, `until` is None and `reason` explains why.
     """
 
     until: datetime | None
-    why: str = ""
+    reason: str = ""
 
     def __str__(self) -> str:
         if self.until is not None:
             return f"the retention policy keeps at least one of these snapshots until about {self.until:%Y-%m-%d}"
-        return f"the retention policy keeps at least one of these snapshots indefinitely ({self.why})"
+        return f"the retention policy keeps at least one of these snapshots indefinitely ({self.reason})"
 
 
-def expected_stay(
-    catalogue: Catalogue,
+def forecast_retention(
+    catalog: Catalog,
     ids: Collection[str],
     policy: RetentionPolicy | None,
     *,
     now: datetime,
     interval: timedelta | None,
-    changes: KeptLog | None = None,
-) -> Stay | None:
+    changes: RetainedLog | None = None,
+) -> RetentionForecast | None:
     """Predict when retention will remove the last of the given snapshots, so that their key can be discarded.
 
     The forecast simulates a new verified snapshot every `interval`. It does not simulate drills, so the last drilled
     snapshot is kept indefinitely. Returns None if there is no schedule, policy or verified snapshot.
     """
-    newest = catalogue.newest_proven
+    newest = catalog.newest_verified
     if newest is None or policy is None or not interval:
         return None
-    catalogue = replace(catalogue, unsigned=())  # Unsigned snapshots do not affect the others.
-    present = tuple(
-        decision.snapshot for decision in decide_retention(catalogue, policy, now=now, changes=changes).kept
-    )
+    catalog = replace(catalog, unsigned=())  # Unsigned snapshots do not affect the others.
+    present = tuple(decision.snapshot for decision in decide_retention(catalog, policy, now=now, changes=changes).kept)
 
     def plan_after(days: int) -> RetentionPlan:
         then = now + days * _DAY
-        simulated = (_as_if_taken(newest, at) for at in _moments(policy, now=now, then=then, interval=interval))
-        return decide_retention(replace(catalogue, snapshots=(*present, *simulated)), policy, now=then, changes=changes)
+        simulated = (
+            _simulate_snapshot(newest, at) for at in _simulated_times(policy, now=now, then=then, interval=interval)
+        )
+        return decide_retention(replace(catalog, snapshots=(*present, *simulated)), policy, now=then, changes=changes)
 
     def keep_reason_after(days: int) -> str:
         """Return why one of the snapshots is still kept after `days`, or an empty string if all are removed."""
@@ -539,7 +564,7 @@ def expected_stay(
         return reasons[-1] if reasons else ""
 
     if detail := keep_reason_after(_HORIZON_DAYS):
-        return Stay(None, detail)
+        return RetentionForecast(None, detail)
     low = 0
     high = _HORIZON_DAYS
     while high - low > 1:
@@ -548,10 +573,12 @@ def expected_stay(
             low = middle
         else:
             high = middle
-    return Stay(now + high * _DAY)
+    return RetentionForecast(now + high * _DAY)
 
 
-def _moments(policy: RetentionPolicy, *, now: datetime, then: datetime, interval: timedelta) -> Iterator[datetime]:
+def _simulated_times(
+    policy: RetentionPolicy, *, now: datetime, then: datetime, interval: timedelta
+) -> Iterator[datetime]:
     """Yield only those future snapshot times that can affect retention at the time `then`.
 
     These are the next 31 days, the end of the year, and the times that each rule counts back from `then`.
@@ -570,8 +597,10 @@ def _moments(policy: RetentionPolicy, *, now: datetime, then: datetime, interval
     yield from sorted({at.replace(microsecond=0) for at in (*counted, *next_days, year_end) if now < at <= then})
 
 
-def _as_if_taken(template: Snapshot, at: datetime) -> Snapshot:
+def _simulate_snapshot(template: Snapshot, at: datetime) -> Snapshot:
     """Return a simulated snapshot taken at the given time. It is verified but has not been drilled."""
-    verifications = tuple(template.newest_proofs[level] for level in (ProofLevel.STORED, ProofLevel.INTACT))
+    verifications = tuple(
+        template.newest_verifications[level] for level in (VerificationLevel.STORED, VerificationLevel.INTACT)
+    )
     manifest = template.manifest.replace(id=str(SnapshotId.create(at, "0" * 12)), taken_at=at, finished_at=at)
     return Snapshot.of(manifest, verifications)

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.changes.change_log import Segment, SegmentName
-from etcd_dr.domain.changes.retention import covered_segments
+from etcd_dr.domain.changes.retention import redundant_segments
 from etcd_dr.domain.layout import MANIFEST_NAME, PIN_NAME, ClusterLayout, SnapshotId
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.hidden import HiddenObject, HiddenSnapshot
 
 _FOLDER_DELETION_TIME = timedelta(minutes=1)
@@ -51,18 +51,18 @@ class UndeletePlan:
 
 def plan_undelete(
     layout: ClusterLayout,
-    catalogue: Catalogue,
+    catalog: Catalog,
     hidden_objects: Sequence[HiddenObject],
     listed_segments: Sequence[Segment],
 ) -> UndeletePlan:
     """Return the objects to restore. `hidden_objects` are all hidden objects of the cluster."""
-    snapshot_ids = {snapshot.snapshot_id for snapshot in catalogue.hidden}
-    snapshot_ids |= {snapshot.summary.id for snapshot in catalogue.everything}
+    snapshot_ids = {snapshot.snapshot_id for snapshot in catalog.hidden}
+    snapshot_ids |= {snapshot.summary.id for snapshot in catalog.all_snapshots}
     return UndeletePlan(
-        snapshots=catalogue.hidden,
+        snapshots=catalog.hidden,
         snapshot_objects=tuple(_snapshot_objects(layout, hidden_objects, snapshot_ids)),
-        segments=tuple(_segments(layout, catalogue, hidden_objects, listed_segments)),
-        records=tuple(_records(layout, hidden_objects, snapshot_ids)) if catalogue.hidden else (),
+        segments=tuple(_segments(layout, catalog, hidden_objects, listed_segments)),
+        records=tuple(_records(layout, hidden_objects, snapshot_ids)) if catalog.hidden else (),
     )
 
 
@@ -87,7 +87,7 @@ def _records(
     layout: ClusterLayout, hidden_objects: Iterable[HiddenObject], snapshot_ids: set[str]
 ) -> Iterator[HiddenObject]:
     """Yield the cluster's records, the plans and journals of its recoveries, and its removal records."""
-    cluster_records = {layout.marker, layout.newest, layout.index, layout.upkeep}
+    cluster_records = {layout.marker, layout.newest, layout.index, layout.maintenance}
     for hidden in hidden_objects:
         key = hidden.key
         is_recovery_record = key.startswith(layout.recoveries) and "/" in key.removeprefix(layout.recoveries)
@@ -98,14 +98,14 @@ def _records(
 
 
 def _segments(
-    layout: ClusterLayout, catalogue: Catalogue, hidden_objects: Iterable[HiddenObject], listed: Sequence[Segment]
+    layout: ClusterLayout, catalog: Catalog, hidden_objects: Iterable[HiddenObject], listed: Sequence[Segment]
 ) -> Iterator[HiddenObject]:
     """Yield the segments that were hidden since the deletion started, unless a listed segment has the same changes."""
     hidden_segments = dict(_parse_segments(layout, hidden_objects))
-    merged_into = dict(covered_segments([*listed, *hidden_segments]))
+    merged_into = dict(redundant_segments([*listed, *hidden_segments]))
     unique = {segment: hidden for segment, hidden in hidden_segments.items() if segment not in merged_into}
-    deletion_times = [snapshot.hidden_at for snapshot in catalogue.hidden]
-    deletion_times += _unexplained_deletions(unique, listed, catalogue)
+    deletion_times = [snapshot.hidden_at for snapshot in catalog.hidden]
+    deletion_times += _unexplained_deletions(unique, listed, catalog)
     if not deletion_times:
         return
     started_at = min(deletion_times) - _CLUSTER_DELETION_TIME
@@ -116,7 +116,7 @@ def _segments(
 
 
 def _unexplained_deletions(
-    hidden_segments: dict[Segment, HiddenObject], listed: Sequence[Segment], catalogue: Catalogue
+    hidden_segments: dict[Segment, HiddenObject], listed: Sequence[Segment], catalog: Catalog
 ) -> Iterator[datetime]:
     """Yield the deletion times of segments that retention cannot have pruned.
 
@@ -124,13 +124,13 @@ def _unexplained_deletions(
     """
     oldest_listed: dict[SnapshotId, SegmentName] = {}
     for segment in sorted(listed):
-        oldest_listed.setdefault(segment.stretch, segment.name)
-    snapshot_times = [snapshot.taken_at for snapshot in catalogue.hidden]
-    if catalogue.newest_proven is not None:
-        snapshot_times.append(catalogue.newest_proven.taken_at)
+        oldest_listed.setdefault(segment.recording_id, segment.name)
+    snapshot_times = [snapshot.taken_at for snapshot in catalog.hidden]
+    if catalog.newest_verified is not None:
+        snapshot_times.append(catalog.newest_verified.taken_at)
     newest_at = max(snapshot_times, default=None)
     for segment, hidden in hidden_segments.items():
-        leaves_gap = segment.name > oldest_listed.get(segment.stretch, segment.name)
+        leaves_gap = segment.name > oldest_listed.get(segment.recording_id, segment.name)
         if leaves_gap or (newest_at is not None and segment.name.until > newest_at):
             yield hidden.hidden_at
 

@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import StrEnum
 
-from etcd_dr.domain.snapshots.new_beginning import NewBeginning, find_new_beginnings
+from etcd_dr.domain.snapshots.cluster_reset import ClusterReset, find_resets
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 
 
 class CautionKind(StrEnum):
@@ -30,7 +30,7 @@ class Caution:
 
 def find_cautions(snapshots: Sequence[Snapshot]) -> dict[str, Caution]:
     """Return the cautions by snapshot ID. `snapshots` are ordered oldest first."""
-    resets = find_new_beginnings(snapshots)
+    resets = find_resets(snapshots)
     cautions = {}
     for snapshot in snapshots:
         reset = next((candidate for candidate in resets if candidate.includes(snapshot)), None)
@@ -41,9 +41,9 @@ def find_cautions(snapshots: Sequence[Snapshot]) -> dict[str, Caution]:
     return cautions
 
 
-def _emptied_cluster(snapshot: Snapshot, reset: NewBeginning) -> Caution:
-    keys = count(snapshot.summary.live_keys, "key")
-    earlier_keys = count(reset.last.summary.live_keys, "key")
+def _emptied_cluster(snapshot: Snapshot, reset: ClusterReset) -> Caution:
+    keys = format_count(snapshot.summary.live_keys, "key")
+    earlier_keys = format_count(reset.last.summary.live_keys, "key")
     return Caution(
         CautionKind.EMPTIED_CLUSTER,
         f"snapshot {snapshot.id} was taken after the cluster had lost its data, and contains only {keys}. "

@@ -17,13 +17,13 @@ from collections.abc import Callable, Collection, Iterable
 from dataclasses import dataclass
 
 from etcd_dr.domain.snapshots.manifest import CompanionEntry, CompanionsFacts
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import SnapshotDamaged
 from etcd_dr.hints import ShellCommand, hint
 
 LOCAL = "local"
 _ORIGIN = re.compile(r"[A-Za-z0-9][A-Za-z0-9._-]{0,62}", re.ASCII)
-_LONGEST_NAME = 1000
+_MAX_NAME_LENGTH = 1000
 
 # The files needed to rebuild a kubeadm control-plane node (kubeadm's constants.go). A missing file is not an error,
 # because not every kubeadm setup creates all of them.
@@ -87,7 +87,7 @@ def parse_name(name: str) -> tuple[str, str]:
     """Split a name into its origin and absolute path. Raises ValueError if it is malformed or allows path traversal."""
     origin, slash, rest = name.partition("/")
     parts = rest.split("/")
-    if not slash or not _ORIGIN.fullmatch(origin) or len(name) > _LONGEST_NAME:
+    if not slash or not _ORIGIN.fullmatch(origin) or len(name) > _MAX_NAME_LENGTH:
         raise ValueError(f"invalid companion file name: {name[:80]!r}")
     if any(part in ("", ".", "..") for part in parts) or not name.isprintable() or "\\" in name:
         raise ValueError(f"invalid companion file name: {name[:80]!r}")
@@ -137,7 +137,7 @@ def unpack(body: bytes, *, subject: str, limits: CompanionLimits) -> tuple[Compa
     try:
         with tarfile.open(fileobj=io.BytesIO(body), mode="r:") as archive:
             for header in archive:
-                file = _taken(archive, header, already=files, limits=limits)
+                file = _read_entry(archive, header, previous_names=files, limits=limits)
                 files[file.name] = file
             _check_end(body, archive.offset)
     except (tarfile.TarError, ValueError, EOFError, OverflowError, RecursionError, MemoryError, OSError) as error:
@@ -158,14 +158,14 @@ def _check_end(body: bytes, offset: int) -> None:
         raise ValueError(f"the archive is corrupt at byte {offset}")
 
 
-def _taken(
-    archive: tarfile.TarFile, header: tarfile.TarInfo, *, already: Collection[str], limits: CompanionLimits
+def _read_entry(
+    archive: tarfile.TarFile, header: tarfile.TarInfo, *, previous_names: Collection[str], limits: CompanionLimits
 ) -> CompanionFile:
     parse_name(header.name)
-    if header.name in already:
+    if header.name in previous_names:
         raise ValueError(f"duplicate file {header.name!r}")
-    if len(already) >= limits.files:
-        raise ValueError(f"the archive contains more than {count(limits.files, 'file')}")
+    if len(previous_names) >= limits.files:
+        raise ValueError(f"the archive contains more than {format_count(limits.files, 'file')}")
     if not header.isreg() or header.issparse() or header.linkname:
         raise ValueError(f"{header.name!r} is not a regular file")
     content = archive.extractfile(header)

@@ -5,30 +5,30 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.evaluation import BackupEvaluation
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
-from etcd_dr.domain.snapshots.judgement import Judgement
-from etcd_dr.domain.text import count, for_count, moment
+from etcd_dr.domain.text import format_count, format_timestamp, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
 
-def judge_hidden(catalogue: Catalogue) -> Judgement | None:
+def evaluate_hidden(catalog: Catalog) -> BackupEvaluation | None:
     """Return the finding about hidden snapshots, or None if there are known to be none.
 
     The finding is critical if a hidden snapshot is newer than every verified snapshot that is still listed.
     """
-    if catalogue.hidden_check_failure is not None:
-        return judge_check_failure(catalogue.hidden_check_failure)
-    if not catalogue.hidden:
+    if catalog.hidden_check_failure is not None:
+        return evaluate_check_failure(catalog.hidden_check_failure)
+    if not catalog.hidden:
         return None
-    newest = catalogue.hidden[-1]
-    usable = catalogue.newest_proven
+    newest = catalog.hidden[-1]
+    usable = catalog.newest_verified
     is_newest_hidden = usable is None or newest.taken_at >= usable.taken_at
-    summary = _summarize(catalogue.hidden)
+    summary = _summarize(catalog.hidden)
     if usable is not None and is_newest_hidden and usable.summary.id != newest.snapshot_id:
         summary += f". A recovery would use the older snapshot {usable.id}"
-    noun = for_count(len(catalogue.hidden), "the snapshot", "the snapshots")
-    return Judgement(
+    noun = singular_or_plural(len(catalog.hidden), "the snapshot", "the snapshots")
+    return BackupEvaluation(
         Severity.CRITICAL if is_newest_hidden else Severity.WARNING,
         summary,
         hint(
@@ -37,31 +37,29 @@ def judge_hidden(catalogue: Catalogue) -> Judgement | None:
             ShellCommand("etcd-dr snapshot undelete"),
         ),
         code="snapshot.hidden",
-        snapshot_ids=tuple(snapshot.snapshot_id for snapshot in reversed(catalogue.hidden)),
+        snapshot_ids=tuple(snapshot.snapshot_id for snapshot in reversed(catalog.hidden)),
     )
 
 
-def hidden_warnings(catalogue: Catalogue | None, *, is_critical: bool) -> tuple[str, ...]:
+def hidden_warnings(catalog: Catalog | None, *, is_critical: bool) -> tuple[str, ...]:
     """Return the finding as a hint if its severity matches `is_critical`."""
-    finding = judge_hidden(catalogue) if catalogue is not None else None
+    finding = evaluate_hidden(catalog) if catalog is not None else None
     if finding is None or (finding.severity is Severity.CRITICAL) != is_critical:
         return ()
     return (hint(f"{finding.summary}.", finding.next_step),)
 
 
 def _summarize(hidden: Sequence[HiddenSnapshot]) -> str:
-    since = moment(min(snapshot.hidden_at for snapshot in hidden))
+    since = format_timestamp(min(snapshot.hidden_at for snapshot in hidden))
     newest_id = hidden[-1].snapshot_id
     if len(hidden) == 1:
         return f"snapshot {newest_id} is hidden by delete markers (deleted at {since})"
-    return (
-        f"{count(len(hidden), 'snapshot')} are hidden by delete markers (first deleted at {since}, newest: {newest_id})"
-    )
+    return f"{format_count(len(hidden), 'snapshot')} are hidden by delete markers (first deleted at {since}, newest: {newest_id})"
 
 
-def judge_check_failure(failure: HiddenCheckFailure) -> Judgement:
+def evaluate_check_failure(failure: HiddenCheckFailure) -> BackupEvaluation:
     """Return the finding for a bucket whose versions cannot be listed."""
-    return Judgement(
+    return BackupEvaluation(
         Severity.WARNING if failure.is_versioned else Severity.INFO,
         f"cannot check whether delete markers hide snapshots: {failure.reason}",
         failure.next_step,

@@ -24,7 +24,7 @@ from pydantic import AwareDatetime, NonNegativeInt, TypeAdapter
 
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.records import StoredRecord
-from etcd_dr.domain.signatures import Vouching
+from etcd_dr.domain.signatures import SignatureCheck
 from etcd_dr.domain.snapshots.snapshot import Snapshot, SnapshotRecords
 from etcd_dr.domain.snapshots.summary import SnapshotSummary
 from etcd_dr.errors import ManifestInvalid
@@ -44,7 +44,7 @@ class IndexEntry(NamedTuple):
     """The manifest's digest, which later manifests use to refer to it."""
     signed_by: str
     """The public key that signed the manifest. Empty if any of the snapshot's records has no known signer."""
-    is_later: bool
+    is_attested: bool
     """Whether that key signed `vouched.json` instead of the manifest."""
     keys: tuple[str, ...]
     """The public keys that signed any of the snapshot's records."""
@@ -101,11 +101,11 @@ class IndexBlock:
         sizes = BlockSizes(entries_bytes=len(entries_part), records_bytes=len(records_part))
         return cls(sizes, entries_part + records_part, subject=subject)
 
-    def snapshot(self, row: int, vouching: Vouching) -> Snapshot:
+    def snapshot(self, row: int, signature: SignatureCheck) -> Snapshot:
         """Return the snapshot in the given row. The object is reused, so that it keeps its cached properties."""
         snapshot = self._snapshots.get(row)
-        if snapshot is None or snapshot.vouching != vouching:
-            snapshot = Snapshot(self.entries[row].summary, IndexedRecords(self, row), vouching=vouching)
+        if snapshot is None or snapshot.signature != signature:
+            snapshot = Snapshot(self.entries[row].summary, IndexedRecords(self, row), signature=signature)
             self._snapshots[row] = snapshot
         return snapshot
 
@@ -126,7 +126,7 @@ class IndexedRecords:
 
 
 @dataclass(frozen=True)
-class CatalogueIndex:
+class CatalogIndex:
     """The index blocks of one cluster, as of the time `at`."""
 
     at: datetime
@@ -147,7 +147,7 @@ class CatalogueIndex:
         )
 
     @classmethod
-    def of(cls, head: IndexHead, body: memoryview, *, subject: str) -> CatalogueIndex | None:
+    def of(cls, head: IndexHead, body: memoryview, *, subject: str) -> CatalogIndex | None:
         """Parse a stored index, or return None if its digest or schema does not match. Raises ManifestInvalid."""
         if head.shape != _schema_fingerprint() or head.digest != _digest([body]):
             return None

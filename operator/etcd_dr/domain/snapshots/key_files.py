@@ -10,34 +10,34 @@ import re
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.companions import LOCAL, CompanionFile, companion_name, parse_name
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.hints import ShellCommand, hint
 
 PROVIDERS = ("aescbc", "aesgcm", "secretbox")
 """The encryption providers whose keys are stored in the EncryptionConfiguration file."""
-SEALED = tuple(f"k8s:enc:{provider}:v1:".encode() for provider in PROVIDERS)
+ENCRYPTED_PREFIXES = tuple(f"k8s:enc:{provider}:v1:".encode() for provider in PROVIDERS)
 """The prefixes of etcd values that were encrypted with a key from the EncryptionConfiguration file."""
-_USUAL_NAME = re.compile(r"/enc(ryption)?([-_]provider)?([-_]config(uration)?)?\.(ya?ml|json)$")
-_FLAG = re.compile(rb"--encryption-provider-config[= ]['\"]?(/[^\s'\",]+)")
+_KEY_FILE_NAME = re.compile(r"/enc(ryption)?([-_]provider)?([-_]config(uration)?)?\.(ya?ml|json)$")
+_KEY_FILE_FLAG = re.compile(rb"--encryption-provider-config[= ]['\"]?(/[^\s'\",]+)")
 
 
 def is_key_file(file: CompanionFile) -> bool:
     """Return whether the file is an EncryptionConfiguration. A typical name also counts, in case it was overwritten."""
-    return b"EncryptionConfig" in file.body[:4096] or has_usual_name(file.name)
+    return b"EncryptionConfig" in file.body[:4096] or has_key_file_name(file.name)
 
 
-def has_usual_name(path: str) -> bool:
+def has_key_file_name(path: str) -> bool:
     """Return whether the path has a file name that is commonly used for an EncryptionConfiguration."""
-    return _USUAL_NAME.search(path) is not None
+    return _KEY_FILE_NAME.search(path) is not None
 
 
-def names_in_use(files: Iterable[CompanionFile]) -> frozenset[str]:
+def key_files_in_use(files: Iterable[CompanionFile]) -> frozenset[str]:
     """Return the names of the key files that the API server manifests among `files` refer to."""
     names = set()
     for file in files:
-        for path in _FLAG.findall(file.body):
+        for path in _KEY_FILE_FLAG.findall(file.body):
             try:
                 names.add(companion_name(parse_name(file.name)[0], path.decode()))
             except ValueError:
@@ -46,7 +46,7 @@ def names_in_use(files: Iterable[CompanionFile]) -> frozenset[str]:
 
 
 @dataclass(frozen=True, slots=True)
-class ClosedSecrets:
+class KeyFileProblem:
     """Key files that cannot decrypt all encrypted objects. `is_everywhere` means that no other file can either."""
 
     files: tuple[str, ...]
@@ -55,50 +55,54 @@ class ClosedSecrets:
     next_step: str
 
 
-def closed_secrets(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest] = ()) -> ClosedSecrets | None:
+def find_key_file_problem(trials: Sequence[KeyFileTrial], *, others: Iterable[Manifest] = ()) -> KeyFileProblem | None:
     """Return the problem with a snapshot's key files, or None if the decryption tests found no problem.
 
     `others` are the manifests to search for a working file, newest first. The hint must never lead to a restart of an
     API server, whose memory may hold the only copy of the key.
     """
-    failing = _wrong(trials)
+    failing = _failing_files(trials)
     if not failing:
         return None
     first = failing[0]
-    working_file = next((trial.name for trial in trials if trial.opens_all), None)
+    working_file = next((trial.name for trial in trials if trial.decrypts_all), None)
     unreadable = "the remaining objects" if first.opened else "these objects"
-    more = f". The same problem affects {', '.join(_said(trial.name) for trial in failing[1:])}" if failing[1:] else ""
-    return ClosedSecrets(
+    more = (
+        f". The same problem affects {', '.join(_display_name(trial.name) for trial in failing[1:])}"
+        if failing[1:]
+        else ""
+    )
+    return KeyFileProblem(
         files=tuple(trial.name for trial in failing),
         is_everywhere=working_file is None,
-        summary=f"{_said(first.name)} can decrypt {first.opened} of {first.tried} sampled encrypted objects, such as "
+        summary=f"{_display_name(first.name)} can decrypt {first.opened} of {first.tried} sampled encrypted objects, such as "
         f"Secrets ({first.problem}). An API server started with this file cannot read {unreadable}{more}",
         next_step=hint(
             "Do not restart kube-apiserver until the file contains the missing key. A running API server may still "
             "have the key in memory.",
-            _way_to_the_key(working_file, others),
+            _key_recovery_hint(working_file, others),
             "After you have fixed the file, take a snapshot to test it:",
             ShellCommand("etcd-dr snapshot save"),
         ),
     )
 
 
-def _said(name: str) -> str:
+def _display_name(name: str) -> str:
     """Format a companion file name for display. The name comes from the store and may be malformed."""
     origin, _, path = name.partition("/")
     return f"/{path}" if origin == LOCAL else f"/{path} on {origin}"
 
 
-def closed_in(catalogue: Catalogue) -> ClosedSecrets | None:
+def newest_key_file_problem(catalog: Catalog) -> KeyFileProblem | None:
     """Return the key file problem of the snapshot that a recovery would use, if it has one."""
-    newest = catalogue.newest_proven
+    newest = catalog.newest_verified
     if newest is None:
         return None
-    others = (snapshot.manifest for snapshot in reversed(catalogue.snapshots) if snapshot.is_proven)
-    return closed_secrets(newest.manifest.key_files, others=others)
+    others = (snapshot.manifest for snapshot in reversed(catalog.snapshots) if snapshot.is_verified)
+    return find_key_file_problem(newest.manifest.key_files, others=others)
 
 
-def _wrong(trials: Sequence[KeyFileTrial]) -> list[KeyFileTrial]:
+def _failing_files(trials: Sequence[KeyFileTrial]) -> list[KeyFileTrial]:
     """Return the best key file of each node, if that file fails to decrypt some objects.
 
     Files that an API server uses take precedence, because unused copies do not have to work.
@@ -111,21 +115,21 @@ def _wrong(trials: Sequence[KeyFileTrial]) -> list[KeyFileTrial]:
     for node_trials in by_origin.values():
         in_use = [trial for trial in node_trials if trial.is_in_use]
         best = max(in_use or node_trials, key=lambda trial: trial.opened)
-        if not best.opens_all:
+        if not best.decrypts_all:
             failing.append(best)
     return failing
 
 
-def _way_to_the_key(working_file: str | None, others: Iterable[Manifest]) -> str:
+def _key_recovery_hint(working_file: str | None, others: Iterable[Manifest]) -> str:
     instructions = (
         "Copy the keys from the working file into the affected file. If two keys have the same name, list the "
         "copied key first. Do not remove any key."
     )
     if working_file is not None:
-        return f"{_said(working_file)} decrypts all sampled objects. {instructions}"
+        return f"{_display_name(working_file)} decrypts all sampled objects. {instructions}"
     for other in others:
         stored = {file.name for file in other.companions.files} if other.companions else set()
-        if any(trial.opens_all and trial.name in stored for trial in other.key_files):
+        if any(trial.decrypts_all and trial.name in stored for trial in other.key_files):
             return hint(
                 f"Snapshot {other.id} contains a working file that decrypted all objects sampled from that snapshot. "
                 f"{instructions} Pin the snapshot and fetch the working file:",

@@ -16,12 +16,12 @@ from datetime import UTC, datetime
 
 from etcd_dr.domain.snapshots.manifest import recipients_of
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 
 
 @dataclass(frozen=True, slots=True)
-class KeysAtHand:
+class AvailableKeys:
     """The public keys of the identities that a command can decrypt with.
 
     `opaque_identities` lists the identity files whose public key is unknown. `next_recipients` are the recipients
@@ -29,11 +29,11 @@ class KeysAtHand:
     """
 
     recipients: frozenset[str] = frozenset()
-    untold: tuple[str, ...] = ()
+    opaque_identities: tuple[str, ...] = ()
     next_recipients: frozenset[str] = frozenset()
 
 
-NO_KEYS = KeysAtHand()
+NO_KEYS = AvailableKeys()
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,8 +48,8 @@ class NeededKey:
     snapshot_ids: tuple[str, ...]
     total: int
     newest_at: datetime
-    is_at_hand: bool | None
-    untold: tuple[str, ...] = ()
+    is_available: bool | None
+    opaque_identities: tuple[str, ...] = ()
     key_in_use: str = "the key used for the newest snapshot"
 
     @property
@@ -67,12 +67,12 @@ class NeededKey:
         taken = f"taken {at}" if affected == 1 else f"newest taken {at}"
         requirement = (
             f"the private key for {' or '.join(self.recipients)} is required to decrypt {affected} of "
-            f"{count(self.total, 'snapshot')} ({taken})"
+            f"{format_count(self.total, 'snapshot')} ({taken})"
         )
-        if self.is_at_hand is False:
+        if self.is_available is False:
             return f"{requirement}. That key is not available"
-        if self.untold:
-            return f"{requirement}. Cannot verify whether the key is in {' or '.join(self.untold)}"
+        if self.opaque_identities:
+            return f"{requirement}. Cannot verify whether the key is in {' or '.join(self.opaque_identities)}"
         return f"{requirement}. This is not {self.key_in_use}"
 
     @property
@@ -81,12 +81,12 @@ class NeededKey:
             "Keep the private key as long as any snapshot needs it. To see why each snapshot is kept, run:",
             ShellCommand("etcd-dr snapshot prune --dry-run"),
         )
-        if self.is_at_hand is None:
+        if self.is_available is None:
             return keep
         return hint(keep, "To decrypt these snapshots on this machine, also specify that key with --identity FILE.")
 
 
-def derive_recipients(keys: KeysAtHand, snapshot: Snapshot | None) -> tuple[str, ...]:
+def derive_recipients(keys: AvailableKeys, snapshot: Snapshot | None) -> tuple[str, ...]:
     """Return the recipients for the snapshots that a recovery takes if none is configured.
 
     The user's own keys take precedence, because a forged manifest could list an attacker's key.
@@ -95,16 +95,16 @@ def derive_recipients(keys: KeysAtHand, snapshot: Snapshot | None) -> tuple[str,
     return tuple(sorted((keys.recipients & stored) or keys.recipients or stored))
 
 
-def missing_for_the_next(snapshots: Sequence[Snapshot], keys: KeysAtHand) -> frozenset[str]:
+def unavailable_next_recipients(snapshots: Sequence[Snapshot], keys: AvailableKeys) -> frozenset[str]:
     """Return the configured recipients if they have changed and match no available key, otherwise an empty set."""
     newest = recipients_of(snapshots[-1].manifest.stages) if snapshots else frozenset()
-    if not keys.recipients or keys.untold:
+    if not keys.recipients or keys.opaque_identities:
         return frozenset()
     return frozenset() if keys.next_recipients & (newest | keys.recipients) else keys.next_recipients
 
 
 def needed_keys(
-    snapshots: Sequence[Snapshot], keys: KeysAtHand = NO_KEYS, *, in_use: frozenset[str] | None = None
+    snapshots: Sequence[Snapshot], keys: AvailableKeys = NO_KEYS, *, in_use: frozenset[str] | None = None
 ) -> tuple[NeededKey, ...]:
     """Return the additional keys needed to decrypt all snapshots, starting with the key that decrypts the most.
 
@@ -113,7 +113,7 @@ def needed_keys(
     encrypted snapshot.
     """
     if in_use is None:
-        newest = next((snapshot.locks for snapshot in reversed(snapshots) if snapshot.locks), ())
+        newest = next((snapshot.recipient_sets for snapshot in reversed(snapshots) if snapshot.recipient_sets), ())
         in_use = keys.next_recipients or frozenset().union(*newest)
     available = keys.recipients or in_use
     if keys.next_recipients:
@@ -124,7 +124,7 @@ def needed_keys(
     remaining = [
         (snapshot, recipients)
         for snapshot in snapshots
-        for recipients in snapshot.locks
+        for recipients in snapshot.recipient_sets
         if recipients.isdisjoint(available) and snapshot.data is not DataPresence.MISSING
     ]
 
@@ -140,8 +140,8 @@ def needed_keys(
                 snapshot_ids=tuple(dict.fromkeys(snapshot.summary.id for snapshot, _ in decryptable)),
                 total=len(snapshots),
                 newest_at=decryptable[-1][0].taken_at,
-                is_at_hand=False if keys.recipients and not keys.untold else None,
-                untold=keys.untold,
+                is_available=False if keys.recipients and not keys.opaque_identities else None,
+                opaque_identities=keys.opaque_identities,
                 key_in_use=key_in_use,
             )
         )

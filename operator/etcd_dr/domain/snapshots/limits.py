@@ -38,9 +38,9 @@ class SnapshotLimits:
     names_in_clear: bool = False
     """Whether the manifest of an encrypted snapshot may list the largest namespaces and key prefixes."""
 
-    def by_copies(self, *, is_wanted: bool) -> SnapshotLimits:
+    def with_copy_hashing(self, *, is_enabled: bool) -> SnapshotLimits:
         """Return limits that hash at most one member, for platforms where each hash requires a database download."""
-        return replace(self, hash_live_members=self.hash_live_members and is_wanted, hashed_by="copy", witness_count=1)
+        return replace(self, hash_live_members=self.hash_live_members and is_enabled, hashed_by="copy", witness_count=1)
 
     def stream_deadline(self, database_bytes: int) -> float:
         """Return the timeout in seconds for streaming a database of the given size."""

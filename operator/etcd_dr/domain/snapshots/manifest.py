@@ -14,12 +14,12 @@ from typing import Annotated, Any, Literal
 
 from pydantic import AfterValidator, AwareDatetime, Field, NonNegativeInt
 
-from etcd_dr.domain.cluster import id_text, parse_id_text
+from etcd_dr.domain.cluster import format_etcd_id, parse_etcd_id
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import StoredRecord, share_if_equal
-from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
+from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.domain.usage import StoredUsage
 
 MAX_MANIFEST_BYTES = 1 << 20  # A typical manifest has a few KB. Larger objects than this are not read.
@@ -27,9 +27,9 @@ SAFETY_LABEL = "recovery.safety"
 """The label of a snapshot that a recovery took to preserve the state that it was about to replace."""
 NO_TRAILER = "no-trailer"
 """The stage name for a database without etcd's checksum trailer. The reader must append the SHA-256."""
-_OF_A_PLUGIN = re.compile(r"age1([a-z0-9+._-]+)1[ac-hj-np-z02-9]+", re.IGNORECASE)
+_PLUGIN_RECIPIENT = re.compile(r"age1([a-z0-9+._-]+)1[ac-hj-np-z02-9]+", re.IGNORECASE)
 """Matches `age1<plugin>1<data>`. Bech32 data never contains a `1`, so the last `1` ends the plugin name."""
-_YOUNG = timedelta(days=7)
+_MAX_SINGLE_MATCH_AGE = timedelta(days=7)
 
 
 class StoredHashKv(StoredRecord):
@@ -87,11 +87,11 @@ class DatabaseFacts(StoredRecord):
     @property
     def misrecorded_members(self) -> tuple[MisrecordedMember, ...]:
         """The entries of `misrecorded` that have a valid ID and a state that this release recognizes."""
-        kinds = {kind.value: kind for kind in Misrecorded}
+        kinds = {kind.value: kind for kind in ActualRole}
         return tuple(
             MisrecordedMember(member_id, entry.name, kinds[entry.is_really])
             for entry in self.misrecorded or ()
-            if entry.is_really in kinds and (member_id := parse_id_text(entry.id)) is not None
+            if entry.is_really in kinds and (member_id := parse_etcd_id(entry.id)) is not None
         )
 
 
@@ -120,7 +120,7 @@ def plugin_of(recipient: str) -> str:
 
     Returns an empty string for native age recipients and SSH keys.
     """
-    match = _OF_A_PLUGIN.fullmatch(recipient)
+    match = _PLUGIN_RECIPIENT.fullmatch(recipient)
     return match[1].lower() if match else ""
 
 
@@ -169,7 +169,7 @@ class KeyFileTrial(StoredRecord):
     """Whether an API server is known to use this file."""
 
     @property
-    def opens_all(self) -> bool:
+    def decrypts_all(self) -> bool:
         return self.opened == self.tried
 
 
@@ -191,10 +191,10 @@ def membership_options(topology: Sequence[TopologyMember], token: str) -> dict[s
     voters.sort(key=lambda member: member.name)
     initial = ",".join(f"{member.name}={url}" for member in voters for url in member.peer_urls) or "NAME=PEER-URL,..."
     peer_urls = {member.name: ",".join(member.peer_urls) for member in voters} or {"NAME": "PEER-URL"}
-    return {name: _options(name, urls, initial=initial, token=token) for name, urls in peer_urls.items()}
+    return {name: _format_options(name, urls, initial=initial, token=token) for name, urls in peer_urls.items()}
 
 
-def _options(name: str, urls: str, *, initial: str, token: str) -> tuple[str, ...]:
+def _format_options(name: str, urls: str, *, initial: str, token: str) -> tuple[str, ...]:
     options = {
         "name": name,
         "initial-advertise-peer-urls": urls,
@@ -207,12 +207,12 @@ def _options(name: str, urls: str, *, initial: str, token: str) -> tuple[str, ..
 
 def have_no_member_in_common(members: Iterable[TopologyMember], other_members: Iterable[TopologyMember]) -> bool:
     """Return whether two member lists share no ID, name or peer URL. Returns False if either list is empty."""
-    identifiers = set(member_marks(members))
-    other_identifiers = set(member_marks(other_members))
+    identifiers = set(member_identifiers(members))
+    other_identifiers = set(member_identifiers(other_members))
     return bool(identifiers) and bool(other_identifiers) and identifiers.isdisjoint(other_identifiers)
 
 
-def member_marks(topology: Iterable[TopologyMember]) -> Iterator[tuple[str, str]]:
+def member_identifiers(topology: Iterable[TopologyMember]) -> Iterator[tuple[str, str]]:
     """Yield the IDs, names and peer URLs of the members. A recovery changes some of them, but never all."""
     for member in topology:
         yield "id", member.id
@@ -235,7 +235,7 @@ class SourceFacts(StoredRecord):
     """The name of the imported file."""
 
 
-class WatchedFile(StoredRecord):
+class ExternalBackupLocation(StoredRecord):
     """A backup file that another tool wrote. etcd-dr monitors the file in its original location (see
     docs/how-to/monitor-external-backups.md).
     """
@@ -259,7 +259,7 @@ class EarlierSnapshot(StoredRecord):
     """The public key that signed that manifest."""
 
 
-class LateTime(StoredRecord):
+class LatePeriod(StoredRecord):
     """A period in which changes did not reach the store. No write after `since` was stored before `until`."""
 
     since: AwareDatetime
@@ -283,7 +283,7 @@ class ComparedChanges(StoredRecord):
     `after` is ever used."""
     detail: str = ""
     """A human-readable description of the difference."""
-    late: tuple[LateTime, ...] = ()
+    late: tuple[LatePeriod, ...] = ()
     """The periods since the previous snapshot in which the store was unreachable or no replica was recording."""
 
     @property
@@ -292,14 +292,14 @@ class ComparedChanges(StoredRecord):
         return self.after if self.agrees else None
 
 
-def _snapshot_id(text: str) -> str:
+def _validate_snapshot_id(text: str) -> str:
     try:
         return str(SnapshotId.parse(text))
     except ValueError as error:
         raise ValueError(f"must be a snapshot ID, not {text[:80]!r}") from error
 
 
-def _possible(time: datetime) -> datetime:
+def _validate_year(time: datetime) -> datetime:
     """Reject extreme years, which could overflow in date arithmetic or time zone conversions."""
     if not 1000 <= time.year < 3000:
         raise ValueError(f"has an invalid year: {time.year}")
@@ -311,10 +311,10 @@ class Manifest(StoredRecord):
     etcd-dr can look up this information without reading the snapshot's data."""
 
     version: Literal[1] = 1
-    id: Annotated[str, AfterValidator(_snapshot_id)]
+    id: Annotated[str, AfterValidator(_validate_snapshot_id)]
     cluster: str
-    taken_at: Annotated[AwareDatetime, AfterValidator(_possible)]
-    finished_at: Annotated[AwareDatetime, AfterValidator(_possible)]
+    taken_at: Annotated[AwareDatetime, AfterValidator(_validate_year)]
+    finished_at: Annotated[AwareDatetime, AfterValidator(_validate_year)]
     taken_by: str
     """The `user@host` that took the snapshot, or the user who requested it from the operator."""
     tool_version: str
@@ -347,7 +347,7 @@ class Manifest(StoredRecord):
     such file or no encrypted object."""
     expects: Expectations | None = None
     """The environment that the snapshot depends on, or None if an earlier release took the snapshot."""
-    watched: WatchedFile | None = None
+    watched: ExternalBackupLocation | None = None
     """The location of the data of an external backup, or None if the data is stored next to this manifest."""
     is_confirmed: bool = Field(default=False, exclude_if=lambda value: not value)
     """Whether a user confirmed that this data belongs to the cluster, with `--accept-new-cluster-id` or by running a
@@ -375,7 +375,7 @@ class Manifest(StoredRecord):
     def is_safety_snapshot(self) -> bool:
         return SAFETY_LABEL in self.labels
 
-    def is_of(self, members: Collection[int], *, raft_index: int, at: datetime) -> bool:
+    def belongs_to(self, members: Collection[int], *, raft_index: int, at: datetime) -> bool:
         """Return whether the snapshot belongs to the cluster that currently has the given member IDs.
 
         Two matching IDs are conclusive, because the ID of a joining member depends on the time. The first member's ID
@@ -385,7 +385,7 @@ class Manifest(StoredRecord):
         After a revision bump, that test fails and the user must confirm. Comparing Raft indexes instead would be
         unsafe, because any cluster soon overtakes the short log of a restored one.
         """
-        common = {member.id for member in self.topology} & set(map(id_text, members))
+        common = {member.id for member in self.topology} & set(map(format_etcd_id, members))
         if len(common) != 1:
             return len(common) > 1
-        return raft_index >= self.database.revision and at - self.taken_at < _YOUNG
+        return raft_index >= self.database.revision and at - self.taken_at < _MAX_SINGLE_MATCH_AGE

@@ -22,17 +22,17 @@ import re
 from dataclasses import dataclass, replace
 from enum import IntEnum
 
-from etcd_dr.domain.cluster import Member, MemberStatus, id_text
+from etcd_dr.domain.cluster import Member, MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.text import count
+from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import AccessDenied, EtcdError, Failure, NoUsableMember, TlsRefused
 from etcd_dr.hints import ShellCommand, hint
 
 _CORRUPT_ALARM = re.compile(r"memberID:(\d{1,20})\s+alarm:CORRUPT", re.ASCII)
 
 
-class Role(IntEnum):
+class SourceRole(IntEnum):
     """A member's Raft role. Lower values are preferred as a snapshot source."""
 
     LEARNER = 0
@@ -40,7 +40,7 @@ class Role(IntEnum):
     LEADER = 2
 
     @property
-    def word(self) -> str:
+    def label(self) -> str:
         return self.name.lower()
 
 
@@ -70,10 +70,10 @@ class ObservedMember:
         return self.status.member_id if self.status else None
 
     @property
-    def role(self) -> Role:
+    def role(self) -> SourceRole:
         if self.status is None or self.status.is_learner:
-            return Role.LEARNER
-        return Role.LEADER if self.status.is_leader else Role.FOLLOWER
+            return SourceRole.LEARNER
+        return SourceRole.LEADER if self.status.is_leader else SourceRole.FOLLOWER
 
     @property
     def version(self) -> EtcdVersion | None:
@@ -109,7 +109,7 @@ class MemberChoice:
     """The possible snapshot sources in order of preference, and the rejected members."""
 
     candidates: tuple[RankedMember, ...]
-    refused: tuple[RankedMember, ...]
+    rejected: tuple[RankedMember, ...]
     quorum_revision: int | None
 
     @property
@@ -123,18 +123,18 @@ def choose_member(
     quorum_revision: int | None,
     cluster_ids: frozenset[int] = frozenset(),
     max_applied_lag: int = 1000,
-    named_endpoint: str | None = None,
+    requested_endpoint: str | None = None,
 ) -> MemberChoice:
     """Rank the members as snapshot sources. If `cluster_ids` is empty, members of any cluster are accepted."""
     candidates: list[RankedMember] = []
     rejected: list[RankedMember] = []
     for observed in members:
-        is_selected = observed.is_configured if named_endpoint is None else observed.endpoint == named_endpoint
+        is_selected = observed.is_configured if requested_endpoint is None else observed.endpoint == requested_endpoint
         if not is_selected:
             continue
-        rejection = _objection(observed, cluster_ids) or _twin_of(observed, candidates)
-        lag_reason = "" if rejection else _behind(observed, quorum_revision, max_applied_lag)
-        if rejection or (lag_reason and named_endpoint is None):
+        rejection = _rejection_reason(observed, cluster_ids) or _duplicate_reason(observed, candidates)
+        lag_reason = "" if rejection else _lag_reason(observed, quorum_revision, max_applied_lag)
+        if rejection or (lag_reason and requested_endpoint is None):
             rejected.append(RankedMember(observed, rejection or lag_reason))
         else:
             candidates.append(_candidate(observed, quorum_revision, lag_reason))
@@ -147,13 +147,13 @@ def choose_member(
     return MemberChoice(tuple(sorted(candidates, key=order)), tuple(rejected), quorum_revision)
 
 
-def _objection(observed: ObservedMember, cluster_ids: frozenset[int]) -> str:
+def _rejection_reason(observed: ObservedMember, cluster_ids: frozenset[int]) -> str:
     status = observed.status
     if status is None:
         return observed.failure.message if observed.failure else "the member did not respond"
     if cluster_ids and status.cluster_id not in cluster_ids:
-        expected = ", ".join(sorted(map(id_text, cluster_ids)))
-        return f"the member belongs to cluster {id_text(status.cluster_id)}, expected {expected}"
+        expected = ", ".join(sorted(map(format_etcd_id, cluster_ids)))
+        return f"the member belongs to cluster {format_etcd_id(status.cluster_id)}, expected {expected}"
     version = observed.version
     if status.is_learner and version is not None and not version.learner_serves_snapshots:
         return f"a learner on etcd {version} cannot serve snapshots (requires 3.4.28, 3.5.0 or later)"
@@ -164,14 +164,14 @@ def _objection(observed: ObservedMember, cluster_ids: frozenset[int]) -> str:
     return "the member has a CORRUPT alarm" if status.member_id in alarmed else ""
 
 
-def _twin_of(observed: ObservedMember, candidates: list[RankedMember]) -> str:
+def _duplicate_reason(observed: ObservedMember, candidates: list[RankedMember]) -> str:
     for candidate in candidates:
         if observed.id and observed.id == candidate.status.member_id:
             return f"same member as {candidate.observed.endpoint}"
     return ""
 
 
-def _behind(observed: ObservedMember, quorum_revision: int | None, max_applied_lag: int) -> str:
+def _lag_reason(observed: ObservedMember, quorum_revision: int | None, max_applied_lag: int) -> str:
     status = observed.status
     if status is None or quorum_revision is None:
         return ""
@@ -182,7 +182,7 @@ def _behind(observed: ObservedMember, quorum_revision: int | None, max_applied_l
         )
     lag = status.raft_index - status.raft_applied_index
     if lag > max_applied_lag:
-        return f"the member has {count(lag, 'unapplied raft entry', 'unapplied raft entries')}"
+        return f"the member has {format_count(lag, 'unapplied raft entry', 'unapplied raft entries')}"
     return ""
 
 
@@ -198,7 +198,7 @@ def proxy_candidate(observed: ObservedMember) -> RankedMember:
 def _candidate(observed: ObservedMember, quorum_revision: int | None, lag_reason: str) -> RankedMember:
     warnings = [f"using {observed.label} as requested, although it is lagging: {lag_reason}"] if lag_reason else []
     version = observed.version
-    if version is not None and version.may_send_another_file:
+    if version is not None and version.has_snapshot_reopen_bug:
         warnings.append(
             f"etcd {version} on {observed.label} has a bug that can corrupt a snapshot if the database file is "
             "replaced (fixed in 3.4.38, 3.5.23 and 3.6.5). The checksum does not detect this corruption. Only the "
@@ -215,9 +215,9 @@ def _candidate(observed: ObservedMember, quorum_revision: int | None, lag_reason
             f"the snapshot may not contain the latest writes: it was taken from the local data of {observed.label}, "
             "because no quorum was reachable"
         )
-        reason = f"{observed.role.word}, at {_progress(observed)}, no quorum"
+        reason = f"{observed.role.label}, at {_progress(observed)}, no quorum"
     else:
-        reason = f"{observed.role.word}, up to date ({_progress(observed)})"
+        reason = f"{observed.role.label}, up to date ({_progress(observed)})"
     if observed.is_proxy:
         proxy = proxy_candidate(observed)
         return replace(proxy, warnings=(*proxy.warnings, *warnings))
@@ -247,7 +247,7 @@ class Witnesses:
     last_resort: ObservedMember | None
     wanted: int
     needs_another: bool
-    spared: ObservedMember | None = None
+    skipped_leader: ObservedMember | None = None
 
 
 def choose_witnesses(
@@ -268,15 +268,15 @@ def choose_witnesses(
     voters = _distinct_voters(members, cluster_id)
     if by_copy:
         voters = tuple(member for member in voters if member.id and source_id and member.id != source_id)
-    followers = [member for member in voters if member.role is Role.FOLLOWER]
+    followers = [member for member in voters if member.role is SourceRole.FOLLOWER]
     others = tuple(member for member in followers if member.id != source_id)
     source = tuple(member for member in followers if member.id == source_id)
-    learners = {member.id for member in members if member.role is Role.LEARNER}
-    leader = next((member for member in voters if member.role is Role.LEADER), None)
+    learners = {member.id for member in members if member.role is SourceRole.LEARNER}
+    leader = next((member for member in voters if member.role is SourceRole.LEADER), None)
     return Witnesses(
         in_order=(others or source) if is_large else others + source,
         last_resort=None if is_large else leader,
-        spared=leader if is_large else None,
+        skipped_leader=leader if is_large else None,
         wanted=1 if is_large else wanted,
         needs_another=by_copy or voter_count > (0 if source_id is None or source_id in learners else 1),
     )
@@ -292,20 +292,20 @@ def _distinct_voters(members: tuple[ObservedMember, ...], cluster_id: int) -> tu
     return tuple(voters.values())
 
 
-def no_candidate(choice: MemberChoice, *, platform: str) -> EtcdError:
+def no_candidate_error(choice: MemberChoice, *, platform: str) -> EtcdError:
     """Return the error to raise if no member can serve a snapshot.
 
     If all members failed with a TLS error, or all with a permission error, that error type is used.
     """
-    reasons = {member.observed.label: member.reason for member in choice.refused}
+    reasons = {member.observed.label: member.reason for member in choice.rejected}
     details = "; ".join(f"{label}: {reason}" for label, reason in reasons.items())
     if len(set(reasons.values())) == 1 and len(reasons) > 1:
         details = f"all members: {next(iter(reasons.values()))}"
-    failures = [member.observed.failure or Failure("", "") for member in choice.refused]
+    failures = [member.observed.failure or Failure("", "") for member in choice.rejected]
     codes = {failure.code for failure in failures}
     kind = next((kind for kind in (TlsRefused, AccessDenied) if codes == {kind.code}), NoUsableMember)
     next_step = hint("Check the health of the members:", ShellCommand("etcd-dr health"))
-    if platform_named(platform).has_machine_api:
+    if get_platform(platform).has_machine_api:
         next_step = hint(
             "Diagnose the nodes:",
             ShellCommand("etcd-dr doctor"),

@@ -10,7 +10,7 @@ from pydantic import AwareDatetime, BeforeValidator
 from etcd_dr.domain.records import StoredRecord
 
 _NAMESPACE = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")  # An RFC 1123 label.
-_MOST_NAMESPACES = 3
+_MAX_NAMESPACES = 3
 
 
 def is_namespace(name: object) -> bool:
@@ -18,16 +18,16 @@ def is_namespace(name: object) -> bool:
     return isinstance(name, str) and _NAMESPACE.fullmatch(name) is not None
 
 
-def some_namespaces(value: Any) -> tuple[str, ...]:
+def sanitize_namespaces(value: Any) -> tuple[str, ...]:
     """Return the first few valid namespace names in an untrusted value.
 
     Invalid names are dropped instead of rejected, so that a tampered record can neither inject a command nor hide a
     mass deletion.
     """
-    return tuple(filter(is_namespace, value))[:_MOST_NAMESPACES] if isinstance(value, list | tuple) else ()
+    return tuple(filter(is_namespace, value))[:_MAX_NAMESPACES] if isinstance(value, list | tuple) else ()
 
 
-class KeyFall(StoredRecord):
+class KeyCountDrop(StoredRecord):
     """The number of keys before and after a mass deletion, with the time of each count. `namespaces` lists the
     namespaces that lost the most keys, starting with the largest loss. It is empty until a snapshot of the remaining
     data exists."""
@@ -36,7 +36,7 @@ class KeyFall(StoredRecord):
     before_at: AwareDatetime
     keys_after: int
     at: AwareDatetime
-    namespaces: Annotated[tuple[str, ...], BeforeValidator(some_namespaces)] = ()
+    namespaces: Annotated[tuple[str, ...], BeforeValidator(sanitize_namespaces)] = ()
 
     @property
     def lost(self) -> int:
@@ -56,4 +56,4 @@ class Pin(StoredRecord):
     at: AwareDatetime
     by: str
     reason: str = ""
-    fall: KeyFall | None = None
+    fall: KeyCountDrop | None = None

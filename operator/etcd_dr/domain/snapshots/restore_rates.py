@@ -6,15 +6,15 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from statistics import median
 
-from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
-_TELLING_BYTES = 10_000_000  # Smaller transfers are dominated by latency.
-_RECENT = 5
+_MIN_SAMPLE_BYTES = 10_000_000  # Smaller transfers are dominated by latency.
+_MAX_SAMPLES = 5
 
 
 @dataclass(frozen=True, slots=True)
-class Rates:
+class RestoreRates:
     """The assumed speed of each recovery step. A gigabyte is 10^9 bytes."""
 
     download_bytes_per_second: float = 60e6
@@ -31,14 +31,14 @@ class Rates:
     election_seconds: float = 5.0
 
     @classmethod
-    def observed(cls, snapshots: Sequence[Snapshot], *, platform: str = "") -> Rates:
+    def observed(cls, snapshots: Sequence[Snapshot], *, platform: str = "") -> RestoreRates:
         """Return the platform's default rates, with the snapshot rate measured from the last few `snapshots`."""
-        rates = cls(**platform_named(platform).timings)
-        manifests = [snapshot.manifest for snapshot in snapshots[-_RECENT:]]
+        rates = cls(**get_platform(platform).timings)
+        manifests = [snapshot.manifest for snapshot in snapshots[-_MAX_SAMPLES:]]
         samples = [
             manifest.database.size_bytes / manifest.duration_seconds
             for manifest in manifests
-            if manifest.database.size_bytes >= _TELLING_BYTES and manifest.duration_seconds > 0
+            if manifest.database.size_bytes >= _MIN_SAMPLE_BYTES and manifest.duration_seconds > 0
         ]
         return replace(rates, snapshot_bytes_per_second=median(samples)) if samples else rates
 

@@ -24,14 +24,14 @@ from zoneinfo import ZoneInfo
 
 from cronsim import CronSim
 
-from etcd_dr.domain.clock_skew import is_ahead
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.clock_skew import is_in_future
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 
 _GAP_SAMPLE_SLOTS = 200
-_RETRY_FIRST = timedelta(minutes=1)
-_RETRY_LONGEST = timedelta(minutes=15)
+_INITIAL_RETRY_DELAY = timedelta(minutes=1)
+_MAX_RETRY_DELAY = timedelta(minutes=15)
 _NEVER = datetime.min.replace(tzinfo=UTC)
 _REVERIFICATION_PERIOD = timedelta(hours=20)
 """The period is shorter than a day, so that a daily run that starts slightly early still has snapshots to verify."""
@@ -46,16 +46,16 @@ class CronSchedule:
     name: str
     jitter: timedelta = timedelta(0)
 
-    def next_after(self, moment: datetime) -> datetime:
+    def next_after(self, timestamp: datetime) -> datetime:
         """Return the first scheduled time strictly after `timestamp`."""
-        return next(slot for slot in self._slots(moment) if slot > moment)
+        return next(slot for slot in self._slots(timestamp) if slot > timestamp)
 
-    def last_at_or_before(self, moment: datetime) -> datetime:
+    def last_at_or_before(self, timestamp: datetime) -> datetime:
         """Return the latest scheduled time at or before `timestamp`."""
-        just_after = (moment + timedelta(minutes=1)).astimezone(ZoneInfo(self.time_zone))
+        just_after = (timestamp + timedelta(minutes=1)).astimezone(ZoneInfo(self.time_zone))
         backwards = (slot.astimezone(UTC) for slot in CronSim(self.fields, just_after, reverse=True))
-        slot = next(slot for slot in backwards if slot <= moment)
-        while (later := self.next_after(slot)) <= moment:
+        slot = next(slot for slot in backwards if slot <= timestamp)
+        while (later := self.next_after(slot)) <= timestamp:
             slot = later
         return slot
 
@@ -66,9 +66,9 @@ class CronSchedule:
         seed = sha256(f"{self.name} {slot.astimezone(UTC).isoformat()}".encode()).digest()
         return slot + self.jitter * (int.from_bytes(seed[:8], "big") / 2**64)
 
-    def longest_gap(self, moment: datetime) -> timedelta:
+    def longest_gap(self, timestamp: datetime) -> timedelta:
         """Return the longest interval between upcoming runs, which is the basis for the snapshot age limits."""
-        slots = islice(self._slots(moment), _GAP_SAMPLE_SLOTS)
+        slots = islice(self._slots(timestamp), _GAP_SAMPLE_SLOTS)
         return max(later - earlier for earlier, later in pairwise(slots))
 
     def _slots(self, timestamp: datetime) -> Iterator[datetime]:
@@ -91,7 +91,7 @@ def next_run(schedule: CronSchedule, *, newest_taken_at: datetime | None, now: d
     """Return the overdue run, or else the next run. `newest_taken_at` is None if there is no snapshot.
 
     A snapshot dated in the future would fulfill every slot until that date, so callers must exclude such snapshots (see
-    `Catalogue.last_taken_at`).
+    `Catalog.last_taken_at`).
     """
     last_slot = schedule.last_at_or_before(now)
     fulfilled = newest_taken_at is not None and min(newest_taken_at, now) >= last_slot
@@ -101,14 +101,14 @@ def next_run(schedule: CronSchedule, *, newest_taken_at: datetime | None, now: d
 
 def retry_delay(*, failures: int, gap: timedelta) -> timedelta:
     """Return the backoff after one or more consecutive failures. It doubles up to 15 minutes or half of `gap`."""
-    doubled = _RETRY_FIRST * (1 << min(failures - 1, 10))
-    return min(doubled, _RETRY_LONGEST, max(gap / 2, timedelta(seconds=10)))
+    doubled = _INITIAL_RETRY_DELAY * (1 << min(failures - 1, 10))
+    return min(doubled, _MAX_RETRY_DELAY, max(gap / 2, timedelta(seconds=10)))
 
 
-def drill_is_due(catalogue: Catalogue, schedule: CronSchedule, *, now: datetime) -> bool:
+def drill_is_due(catalog: Catalog, schedule: CronSchedule, *, now: datetime) -> bool:
     """Return whether a drill is due because none has run since the last scheduled time. Failed drills count as runs."""
     due_from = schedule.start_of(schedule.last_at_or_before(now))
-    drill_times = [drill.at for _, drill in catalogue.drills if not is_ahead(drill.at, now=now)]
+    drill_times = [drill.at for _, drill in catalog.drills if not is_in_future(drill.at, now=now)]
     return not drill_times or drill_times[0] < due_from <= now
 
 
@@ -125,21 +125,21 @@ def choose_for_reverification(snapshots: Iterable[Snapshot], *, fraction: float,
     due = [
         snapshot
         for snapshot in undamaged
-        if _proven_at(snapshot) <= period_start or is_ahead(_proven_at(snapshot), now=now)
+        if _verified_at(snapshot) <= period_start or is_in_future(_verified_at(snapshot), now=now)
     ]
-    oldest_first = sorted(due, key=lambda snapshot: (_proven_at(snapshot), snapshot.order))
+    oldest_first = sorted(due, key=lambda snapshot: (_verified_at(snapshot), snapshot.order))
     return tuple(oldest_first[: max(0, share - done)])
 
 
-def _proven_at(snapshot: Snapshot) -> datetime:
+def _verified_at(snapshot: Snapshot) -> datetime:
     """Return the time of the newest conclusive verification at the `stored` level."""
-    verification = snapshot.newest_results.get(ProofLevel.STORED)
-    if verification is None or verification.result is ProofResult.INCONCLUSIVE:
+    verification = snapshot.newest_results.get(VerificationLevel.STORED)
+    if verification is None or verification.result is VerificationResult.INCONCLUSIVE:
         return _NEVER
     return verification.at
 
 
 def _was_reverified(snapshot: Snapshot, *, since: datetime) -> bool:
     """Return whether the snapshot was verified after `since`, excluding the initial verification during its upload."""
-    verification = snapshot.newest_results.get(ProofLevel.STORED)
+    verification = snapshot.newest_results.get(VerificationLevel.STORED)
     return verification is not None and verification.at > since and verification.at > snapshot.finished_at

@@ -20,22 +20,21 @@ from datetime import UTC, datetime
 from os.path import commonprefix
 from types import MappingProxyType
 
-from etcd_dr.domain.backup_names import MONTHS, ZONES, time_in_name
-from etcd_dr.domain.layout import parse_time_text, time_text
-from etcd_dr.domain.signatures import Standing
-from etcd_dr.domain.snapshots.catalogue import Catalogue, UnreadableEntry
-from etcd_dr.domain.snapshots.raised_revisions import (
-    History,
+from etcd_dr.domain.backup_names import MONTHS, ZONE_OFFSET_HOURS, time_in_name
+from etcd_dr.domain.layout import format_compact_time, parse_compact_time
+from etcd_dr.domain.signatures import SignatureStatus
+from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
+from etcd_dr.domain.snapshots.relative_time import parse_relative_time
+from etcd_dr.domain.snapshots.revision_bump import (
+    RevisionHistory,
     histories_with,
     revision_of,
     revisions_between,
-    written_in,
+    written_ranges,
 )
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.time_from_now import time_from_now
-from etcd_dr.domain.text import count, for_count, long_duration
-from etcd_dr.domain.text import moment as time_words
-from etcd_dr.domain.timestamps import time_document
+from etcd_dr.domain.text import format_count, format_prose_duration, format_timestamp, singular_or_plural
+from etcd_dr.domain.timestamps import format_rfc3339
 from etcd_dr.errors import (
     EtcdDrError,
     ManifestInvalid,
@@ -49,8 +48,8 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 
-SHORTEST_PREFIX = 4
-_MOST_NAMED = 8
+MIN_PREFIX_LENGTH = 4
+_MAX_LISTED_SNAPSHOTS = 8
 _UNDELETE = hint("Restore the hidden snapshots first:", ShellCommand("etcd-dr snapshot undelete"))
 _PREFIX = re.compile(r"[0-9a-ftz-]{1,40}")
 _DATE = re.compile(r"\d{4}-\d{2}-\d{2}")
@@ -74,7 +73,7 @@ class Latest:
 class AtTime:
     """Selects the newest state at or before a time. `assumption` describes the defaults used to parse the time."""
 
-    moment: datetime
+    timestamp: datetime
     assumption: str = ""
 
 
@@ -90,7 +89,7 @@ Selector = ById | Latest | AtTime | AtRevision
 
 
 @dataclass(frozen=True, slots=True)
-class Selection:
+class SnapshotSelection:
     """The selected snapshot, with a note for the user about any assumptions or deviations from the request."""
 
     snapshot: Snapshot
@@ -112,16 +111,18 @@ def parse_selector(text: str) -> Selector:
                 ShellCommand("etcd-dr snapshot list"),
             ),
         )
-    if len(text) < SHORTEST_PREFIX:
+    if len(text) < MIN_PREFIX_LENGTH:
         raise UsageError(
-            f"the snapshot ID is too short: specify at least {SHORTEST_PREFIX} characters",
+            f"the snapshot ID is too short: specify at least {MIN_PREFIX_LENGTH} characters",
             subject=repr(text),
             next_step=hint("To find the ID, list the snapshots:", ShellCommand("etcd-dr snapshot list")),
         )
     return ById(text)
 
 
-def named_selector(snapshot: str | None, *, at: str | None, revision: int | None, now: datetime) -> Selector | None:
+def selector_from_options(
+    snapshot: str | None, *, at: str | None, revision: int | None, now: datetime
+) -> Selector | None:
     """Build a selector from command options, or return None if none is set.
 
     A time can be combined with a revision to choose a history. Raises UsageError if `snapshot` is combined with either.
@@ -137,23 +138,23 @@ def named_selector(snapshot: str | None, *, at: str | None, revision: int | None
             subject=" and ".join(arguments),
             next_step="Specify either a snapshot ID, or a time or revision.",
         )
-    when = parse_moment(at, now=now) if at is not None else None
+    when = parse_time_selector(at, now=now) if at is not None else None
     if revision is not None:
-        return AtRevision(revision, by=when.moment if when is not None else None)
+        return AtRevision(revision, by=when.timestamp if when is not None else None)
     return parse_selector(snapshot) if snapshot is not None else when
 
 
-def parse_moment(text: str, *, now: datetime | None = None) -> AtTime:
+def parse_time_selector(text: str, *, now: datetime | None = None) -> AtTime:
     """Parse an ISO 8601 time or date, the time in a snapshot ID, or the output of `date`.
 
     If `now` is given, relative times such as `10m` and `10:42` are also accepted. The time zone defaults to UTC, and
     the time of day to midnight. Raises UsageError if the format is not recognized.
     """
     text = text.strip()
-    if now is not None and (relative := time_from_now(text, now=now)) is not None:
+    if now is not None and (relative := parse_relative_time(text, now=now)) is not None:
         return AtTime(*relative)
     try:
-        return AtTime(parse_time_text(text))
+        return AtTime(parse_compact_time(text))
     except ValueError:
         pass
     assumptions = ["midnight"] if _DATE.fullmatch(text) else []
@@ -164,7 +165,7 @@ def parse_moment(text: str, *, now: datetime | None = None) -> AtTime:
             assumptions.append("UTC")
         return AtTime(parsed.astimezone(UTC), " ".join(assumptions))
     except (ValueError, OverflowError) as error:
-        if (selector := _as_date_prints(text)) is not None:
+        if (selector := _parse_date_output(text)) is not None:
             return selector
         raise UsageError(
             "invalid time format",
@@ -173,27 +174,40 @@ def parse_moment(text: str, *, now: datetime | None = None) -> AtTime:
         ) from error
 
 
-def _as_date_prints(text: str) -> AtTime | None:
+def _parse_date_output(text: str) -> AtTime | None:
     """Parse the output of the `date` command, or return None if the text has another format.
 
     Unknown words are rejected because they may change the meaning, as in `2 days before 2026-08-20`. A Unix timestamp
     needs an `@` prefix to distinguish it from a revision.
     """
-    known = {*ZONES, "T", "AM", "PM", "MON", "TUE", "WED", "THU", "FRI", "SAT", "SUN", *map(str.upper, MONTHS)}
+    known = {
+        *ZONE_OFFSET_HOURS,
+        "T",
+        "AM",
+        "PM",
+        "MON",
+        "TUE",
+        "WED",
+        "THU",
+        "FRI",
+        "SAT",
+        "SUN",
+        *map(str.upper, MONTHS),
+    }
     if not known.issuperset(re.findall(r"[^\W\d_]+", text.upper())) or re.fullmatch(r"1\d+", text):
         return None
     parsed = time_in_name(text.lstrip("@").replace("/", "-"))
     has_zone = re.search(r":\d\d\s*[+\u2212-][\d:]+$", text) is not None
-    if parsed is None or (parsed.is_day and ":" in text) or (parsed.assumption and has_zone):
+    if parsed is None or (parsed.is_date_only and ":" in text) or (parsed.assumption and has_zone):
         return None
-    if parsed.is_day:
-        return AtTime(parsed.moment, "midnight UTC")
-    return AtTime(parsed.moment, "UTC" if parsed.assumption else "")
+    if parsed.is_date_only:
+        return AtTime(parsed.timestamp, "midnight UTC")
+    return AtTime(parsed.timestamp, "UTC" if parsed.assumption else "")
 
 
 def select(
-    catalogue: Catalogue, selector: Selector, *, uses_content: bool = True, has_options: bool = True
-) -> Selection:
+    catalog: Catalog, selector: Selector, *, uses_content: bool = True, has_options: bool = True
+) -> SnapshotSelection:
     """Return the snapshot that matches the selector.
 
     If `uses_content` is false, an ID can also select an unsigned snapshot. If `has_options` is false, hints omit
@@ -202,20 +216,20 @@ def select(
     Raises SnapshotNotFound, SnapshotAmbiguous or SnapshotNotVouched. If an ID refers to an unreadable manifest, raises
     ManifestInvalid, ManifestVersionUnknown or StoreError.
     """
-    if not catalogue.snapshots and catalogue.unsigned and not isinstance(selector, ById):
-        raise _not_found(catalogue, *nobody_vouches(catalogue))
+    if not catalog.snapshots and catalog.unsigned and not isinstance(selector, ById):
+        raise _not_found(catalog, *describe_all_unsigned(catalog))
     match selector:
         case ById(text):
-            return Selection(_by_id(catalogue, text, uses_content=uses_content, has_options=has_options))
+            return SnapshotSelection(_by_id(catalog, text, uses_content=uses_content, has_options=has_options))
         case Latest(verified):
-            return _latest(catalogue, verified=verified)
+            return _latest(catalog, verified=verified)
         case AtTime(timestamp, assumption):
-            return _at_time(catalogue, timestamp, assumption)
+            return _at_time(catalog, timestamp, assumption)
         case AtRevision(revision, by):
-            return _at_revision(catalogue, revision, by)
+            return _at_revision(catalog, revision, by)
 
 
-def trust_named(catalogue: Catalogue, ids: Iterable[str]) -> Catalogue:
+def trust_snapshots(catalog: Catalog, ids: Iterable[str]) -> Catalog:
     """Return a catalog that trusts the snapshots specified with `--trust-unsigned`.
 
     Raises UsageError for a keyword such as `latest`, which could match a snapshot that the user has not inspected. Also
@@ -230,75 +244,75 @@ def trust_named(catalogue: Catalogue, ids: Iterable[str]) -> Catalogue:
                 subject=f"--trust-unsigned {text[:80]}",
                 next_step=hint(
                     "To find the ID, list the snapshots:",
-                    ShellCommand(f"etcd-dr snapshot list --cluster {catalogue.cluster}"),
+                    ShellCommand(f"etcd-dr snapshot list --cluster {catalog.cluster}"),
                 ),
             )
-        trusted.add(str(_by_id(catalogue, selector.text, uses_content=False).id))
-    return catalogue.trusting(trusted)
+        trusted.add(str(_by_id(catalog, selector.text, uses_content=False).id))
+    return catalog.with_trusted(trusted)
 
 
-def _by_id(catalogue: Catalogue, text: str, *, uses_content: bool, has_options: bool = True) -> Snapshot:
-    matches = _beginning_with(catalogue.snapshots, text)
+def _by_id(catalog: Catalog, text: str, *, uses_content: bool, has_options: bool = True) -> Snapshot:
+    matches = _match_prefix(catalog.snapshots, text)
     if not matches or not uses_content:  # A forged snapshot must not make the ID of a trusted one ambiguous.
-        matches += _beginning_with(catalogue.unsigned, text)
-    if len(matches) == 1 and uses_content and matches[0] in catalogue.unsigned:
-        raise _not_vouched(catalogue, matches[0], has_options=has_options)
+        matches += _match_prefix(catalog.unsigned, text)
+    if len(matches) == 1 and uses_content and matches[0] in catalog.unsigned:
+        raise _untrusted_error(catalog, matches[0], has_options=has_options)
     if len(matches) == 1:
         return matches[0]
     if matches:
         raise SnapshotAmbiguous(
-            f"the ID prefix {text!r} matches {len(matches)} snapshots: {_names(matches)}",
-            subject=catalogue.cluster,
+            f"the ID prefix {text!r} matches {len(matches)} snapshots: {_format_snapshots(matches)}",
+            subject=catalog.cluster,
             next_step="Specify more characters of the snapshot ID.",
             context={"matches": len(matches)},
         )
-    raise _absent(catalogue, text)
+    raise _no_match_error(catalog, text)
 
 
-def _absent(catalogue: Catalogue, text: str) -> EtcdDrError:
+def _no_match_error(catalog: Catalog, text: str) -> EtcdDrError:
     """Return an error that explains why an ID prefix matches no usable snapshot."""
-    for entry in catalogue.unreadable:
+    for entry in catalog.unreadable:
         if entry.name.lower().startswith(text):
-            return unreadable_error(catalogue, entry)
-    for hidden in catalogue.hidden:
+            return unreadable_error(catalog, entry)
+    for hidden in catalog.hidden:
         if hidden.snapshot_id.lower().startswith(text) or hidden.snapshot_id.rpartition("-")[2].startswith(text):
-            return _not_found(catalogue, f"snapshot {hidden.snapshot_id} is hidden by delete markers")
-    for uncommitted in catalogue.uncommitted:
+            return _not_found(catalog, f"snapshot {hidden.snapshot_id} is hidden by delete markers")
+    for uncommitted in catalog.uncommitted:
         if uncommitted.name.lower().startswith(text):
             return _not_found(
-                catalogue, f"snapshot {uncommitted.name} is incomplete: its upload is still running or was interrupted"
+                catalog, f"snapshot {uncommitted.name} is incomplete: its upload is still running or was interrupted"
             )
-    for missing in catalogue.vanished:
+    for missing in catalog.vanished:
         if missing.snapshot_id.lower().startswith(text):
             return _not_found(
-                catalogue,
+                catalog,
                 f"snapshot {missing.snapshot_id} is missing from the store, but is still referenced by "
                 f"{missing.named_by}",
                 hint(
                     "Check the older object versions in the bucket (see `etcd-dr docs runbooks/signatures`), or "
                     "choose another snapshot:",
-                    ShellCommand(f"etcd-dr snapshot list --cluster {catalogue.cluster}"),
+                    ShellCommand(f"etcd-dr snapshot list --cluster {catalog.cluster}"),
                 ),
             )
-    return _not_found(catalogue, f"no snapshot ID starts with {text!r}", near=_alike(catalogue, text))
+    return _not_found(catalog, f"no snapshot ID starts with {text!r}", near=_closest_matches(catalog, text))
 
 
-def _beginning_with(snapshots: Iterable[Snapshot], text: str) -> list[Snapshot]:
+def _match_prefix(snapshots: Iterable[Snapshot], text: str) -> list[Snapshot]:
     return [
-        snapshot for snapshot in snapshots if _spelled(snapshot).startswith(text) or snapshot.id.token.startswith(text)
+        snapshot
+        for snapshot in snapshots
+        if _lowercase_id(snapshot).startswith(text) or snapshot.id.token.startswith(text)
     ]
 
 
-def _not_vouched(catalogue: Catalogue, snapshot: Snapshot, *, has_options: bool) -> SnapshotNotVouched:
-    signature = snapshot.vouching
-    if signature.standing is Standing.BROKEN:
-        next_step = hint(
-            "Choose another snapshot:", ShellCommand(f"etcd-dr snapshot list --cluster {catalogue.cluster}")
-        )
+def _untrusted_error(catalog: Catalog, snapshot: Snapshot, *, has_options: bool) -> SnapshotNotVouched:
+    signature = snapshot.signature
+    if signature.status is SignatureStatus.BROKEN:
+        next_step = hint("Choose another snapshot:", ShellCommand(f"etcd-dr snapshot list --cluster {catalog.cluster}"))
     else:
         next_step = hint(
             "Inspect the snapshot. If it is yours, sign it on a machine that has the signing key:",
-            ShellCommand(f"etcd-dr snapshot sign --cluster {catalogue.cluster} {snapshot.id}"),
+            ShellCommand(f"etcd-dr snapshot sign --cluster {catalog.cluster} {snapshot.id}"),
         )
     trust_hint = (
         f"\nIf you know where the snapshot came from, add --trust-unsigned {snapshot.id} to trust it for this "
@@ -309,14 +323,14 @@ def _not_vouched(catalogue: Catalogue, snapshot: Snapshot, *, has_options: bool)
         "have forged it, and a recovery would load the forged data into the cluster",
         subject=str(snapshot.id),
         next_step=next_step + (trust_hint if has_options else ""),
-        context={"standing": signature.standing.value, "signer": signature.signer or None},
+        context={"standing": signature.status.value, "signer": signature.signer or None},
     )
 
 
-def unreadable_error(catalogue: Catalogue, entry: UnreadableEntry) -> EtcdDrError:
+def unreadable_error(catalog: Catalog, entry: UnreadableEntry) -> EtcdDrError:
     """Return the error for a snapshot that exists but has an unreadable manifest."""
     kinds = {kind.code: kind for kind in (ManifestInvalid, ManifestVersionUnknown)}
-    arguments = f"--cluster {catalogue.cluster} {entry.name}"
+    arguments = f"--cluster {catalog.cluster} {entry.name}"
     if entry.code == ManifestVersionUnknown.code:
         next_step = hint(
             "A different version of etcd-dr wrote this snapshot. Use that version or a later one. Show the "
@@ -326,7 +340,7 @@ def unreadable_error(catalogue: Catalogue, entry: UnreadableEntry) -> EtcdDrErro
     elif entry.code == ManifestInvalid.code:
         next_step = hint(
             "Choose another snapshot:",
-            ShellCommand(f"etcd-dr snapshot list --cluster {catalogue.cluster}"),
+            ShellCommand(f"etcd-dr snapshot list --cluster {catalog.cluster}"),
             "To delete the remaining objects of this snapshot, run:",
             ShellCommand(f"etcd-dr snapshot delete --broken {arguments}"),
         )
@@ -342,59 +356,61 @@ def unreadable_error(catalogue: Catalogue, entry: UnreadableEntry) -> EtcdDrErro
     )
 
 
-def _latest(catalogue: Catalogue, *, verified: bool) -> Selection:
-    selected = catalogue.newest_proven if verified else catalogue.newest
+def _latest(catalog: Catalog, *, verified: bool) -> SnapshotSelection:
+    selected = catalog.newest_verified if verified else catalog.newest
     if selected is not None:
-        return Selection(selected, note=passed_over(catalogue, after=selected))
-    if not verified or catalogue.newest is None:
-        problem = "all snapshots are hidden by delete markers" if catalogue.hidden else "no complete snapshot was found"
-        raise _not_found(catalogue, problem)
+        return SnapshotSelection(selected, note=describe_skipped(catalog, after=selected))
+    if not verified or catalog.newest is None:
+        problem = "all snapshots are hidden by delete markers" if catalog.hidden else "no complete snapshot was found"
+        raise _not_found(catalog, problem)
 
-    if len(catalogue.snapshots) == 1:
+    if len(catalog.snapshots) == 1:
         problem = "the only snapshot is not verified"
     else:
-        problem = f"none of the {len(catalogue.snapshots)} snapshots is verified"
-    if all(snapshot.is_damaged for snapshot in catalogue.snapshots):
+        problem = f"none of the {len(catalog.snapshots)} snapshots is verified"
+    if all(snapshot.is_damaged for snapshot in catalog.snapshots):
         next_step = hint(
             "If any members are still running, take a new snapshot now:",
-            ShellCommand(f"etcd-dr snapshot save --cluster {catalogue.cluster}"),
+            ShellCommand(f"etcd-dr snapshot save --cluster {catalog.cluster}"),
         )
     else:
         next_step = hint(
-            "Verify the newest snapshot:", ShellCommand(f"etcd-dr snapshot verify --cluster {catalogue.cluster} latest")
+            "Verify the newest snapshot:", ShellCommand(f"etcd-dr snapshot verify --cluster {catalog.cluster} latest")
         )
-    raise _not_found(catalogue, problem, next_step, near=[catalogue.newest])
+    raise _not_found(catalog, problem, next_step, near=[catalog.newest])
 
 
-def nobody_vouches(catalogue: Catalogue) -> tuple[str, str]:
+def describe_all_unsigned(catalog: Catalog) -> tuple[str, str]:
     """Return the message and the hint for a catalog in which no snapshot has a trusted signature."""
-    number = len(catalogue.unsigned)
+    number = len(catalog.unsigned)
     message = (
         "the only snapshot has no trusted signature"
         if number == 1
         else f"none of the {number} snapshots has a trusted signature"
     )
-    sign = f"etcd-dr snapshot sign --cluster {catalogue.cluster} --all"
+    sign = f"etcd-dr snapshot sign --cluster {catalog.cluster} --all"
     next_step = hint("If the snapshots are yours, sign them on a machine that has the signing key:", ShellCommand(sign))
     return message, next_step
 
 
-def passed_over(catalogue: Catalogue, *, after: Snapshot, until: datetime | None = None) -> str:
+def describe_skipped(catalog: Catalog, *, after: Snapshot, until: datetime | None = None) -> str:
     """Describe newer snapshots that were skipped because they are hidden, missing, unsigned or from a reset cluster."""
     notes = []
-    last = time_text(until) if until is not None else ""
+    last = format_compact_time(until) if until is not None else ""
     hidden = [
         snapshot.snapshot_id
-        for snapshot in catalogue.hidden
+        for snapshot in catalog.hidden
         if snapshot.snapshot_id != after.summary.id
         and after.taken_at <= snapshot.taken_at
         and (until is None or snapshot.taken_at <= until)
     ]
     if hidden:
         notes.append(
-            hint(f"delete markers hide {count(len(hidden), 'newer snapshot')} (newest: {hidden[-1]}).", _UNDELETE)
+            hint(
+                f"delete markers hide {format_count(len(hidden), 'newer snapshot')} (newest: {hidden[-1]}).", _UNDELETE
+            )
         )
-    lost_ids = catalogue.lost_ids.difference(hidden)
+    lost_ids = catalog.lost_ids.difference(hidden)
     missing = sorted(
         snapshot_id
         for snapshot_id in lost_ids
@@ -406,59 +422,56 @@ def passed_over(catalogue: Catalogue, *, after: Snapshot, until: datetime | None
             f"the newer snapshot {missing[-1]}{others} is missing from the store. Check the older object versions in "
             "the bucket"
         )
-    reset = catalogue.new_beginning
+    reset = catalog.unresolved_reset
     if reset is not None and not reset.lacks_data(after) and (until is None or reset.first.taken_at <= until):
         notes.append(
             hint(
-                f"{reset.words}.",
+                f"{reset.description}.",
                 "Snapshots taken after the loss are skipped unless you specify an ID. If the data was deleted "
                 "intentionally, pin the first snapshot of the new cluster to confirm:",
                 ShellCommand(f"etcd-dr snapshot pin {reset.first.id}"),
             )
         )
     number = sum(
-        snapshot.order > after.order and (until is None or snapshot.taken_at <= until)
-        for snapshot in catalogue.unsigned
+        snapshot.order > after.order and (until is None or snapshot.taken_at <= until) for snapshot in catalog.unsigned
     )
     if number:
-        notes.append(f"skipped {count(number, 'newer snapshot')} without a trusted signature")
+        notes.append(f"skipped {format_count(number, 'newer snapshot')} without a trusted signature")
     return hint(*notes)
 
 
-def _at_time(catalogue: Catalogue, timestamp: datetime, assumption: str) -> Selection:
-    candidates = [snapshot for snapshot in catalogue.snapshots if snapshot.taken_at <= timestamp]
+def _at_time(catalog: Catalog, timestamp: datetime, assumption: str) -> SnapshotSelection:
+    candidates = [snapshot for snapshot in catalog.snapshots if snapshot.taken_at <= timestamp]
     if not candidates:
         assumption_note = f" (assuming {assumption})" if assumption else ""
         raise _not_found(
-            catalogue,
-            f"no snapshot was taken at or before {time_document(timestamp)}{assumption_note}",
-            near=catalogue.snapshots[:1],
+            catalog,
+            f"no snapshot was taken at or before {format_rfc3339(timestamp)}{assumption_note}",
+            near=catalog.snapshots[:1],
         )
     selected = candidates[-1]
     earlier = timestamp - selected.taken_at
-    notes = [f"interpreted the time as {time_document(timestamp)} (assuming {assumption})"] if assumption else []
+    notes = [f"interpreted the time as {format_rfc3339(timestamp)} (assuming {assumption})"] if assumption else []
     if earlier:
-        notes.append(f"the snapshot was taken {long_duration(earlier)} before {time_document(timestamp)}")
-    if newer := passed_over(catalogue, after=selected, until=timestamp):
+        notes.append(f"the snapshot was taken {format_prose_duration(earlier)} before {format_rfc3339(timestamp)}")
+    if newer := describe_skipped(catalog, after=selected, until=timestamp):
         notes.append(newer)
-    return Selection(selected, is_exact=not earlier, note=hint(*notes))
+    return SnapshotSelection(selected, is_exact=not earlier, note=hint(*notes))
 
 
-def _at_revision(catalogue: Catalogue, revision: int, by: datetime | None) -> Selection:
-    history = need_one_history(catalogue, revision) if by is None else None
+def _at_revision(catalog: Catalog, revision: int, by: datetime | None) -> SnapshotSelection:
+    history = find_unique_history(catalog, revision) if by is None else None
     candidates = [
         snapshot
-        for snapshot in catalogue.snapshots
+        for snapshot in catalog.snapshots
         if revision_of(snapshot) <= revision and (by is None or snapshot.taken_at <= by)
     ]
     candidates = [
-        snapshot
-        for snapshot in candidates
-        if history is None or not history.leaves_out(snapshot, revision_of(snapshot))
+        snapshot for snapshot in candidates if history is None or not history.excludes(snapshot, revision_of(snapshot))
     ]
     if not candidates:
-        lowest = sorted(catalogue.snapshots, key=revision_of)[:1]
-        raise _not_found(catalogue, f"no snapshot was taken at or before revision {revision}", near=lowest)
+        lowest = sorted(catalog.snapshots, key=revision_of)[:1]
+        raise _not_found(catalog, f"no snapshot was taken at or before revision {revision}", near=lowest)
     selected = (
         candidates[-1]
         if by is not None
@@ -466,26 +479,28 @@ def _at_revision(catalogue: Catalogue, revision: int, by: datetime | None) -> Se
     )
     at = revision_of(selected)
     if at == revision:
-        return Selection(selected)
-    missing = revisions_between(written_in(catalogue.snapshots), after=at, up_to=revision)
-    distance = f"{count(missing, 'revision')} before {revision}" if missing else "before a recovery bumped the revision"
-    return Selection(selected, is_exact=False, note=f"the snapshot is at revision {at}, {distance}")
+        return SnapshotSelection(selected)
+    missing = revisions_between(written_ranges(catalog.snapshots), after=at, up_to=revision)
+    distance = (
+        f"{format_count(missing, 'revision')} before {revision}" if missing else "before a recovery bumped the revision"
+    )
+    return SnapshotSelection(selected, is_exact=False, note=f"the snapshot is at revision {at}, {distance}")
 
 
-def need_one_history(
-    catalogue: Catalogue,
+def find_unique_history(
+    catalog: Catalog,
     revision: int,
     *,
     logged: Mapping[str, int] = MappingProxyType({}),
-    built: Callable[[Sequence[Snapshot]], datetime | None] = lambda _: None,
-) -> History | None:
+    revision_time: Callable[[Sequence[Snapshot]], datetime | None] = lambda _: None,
+) -> RevisionHistory | None:
     """Return the history that contains the revision, or None if there is none.
 
     Raises RevisionAmbiguous if there are several, so that an abandoned history is never restored silently. See
     `histories_with` for `logged`. Given the snapshots of a history, `revision_time` returns when its change log reached
     the revision.
     """
-    histories = histories_with(revision, catalogue.snapshots, logged=logged)
+    histories = histories_with(revision, catalog.snapshots, logged=logged)
     if len(histories) < 2:
         return histories[0] if histories else None
     choices: list[tuple[str, str]] = []
@@ -494,14 +509,14 @@ def need_one_history(
             history.snapshots,
             key=lambda snapshot: (revision_of(snapshot) > revision, abs(revision_of(snapshot) - revision)),
         )
-        by = built(history.snapshots)
+        by = revision_time(history.snapshots)
         available_revision = revision_of(nearest)
-        option = f"--at {time_document(by or nearest.taken_at)}"
+        option = f"--at {format_rfc3339(by or nearest.taken_at)}"
         if by is not None:
             option = f"--at-revision {revision} {option}"
             available_revision = revision
         since = (
-            f"after the restore (snapshots since {time_words(history.snapshots[0].taken_at)})"
+            f"after the restore (snapshots since {format_timestamp(history.snapshots[0].taken_at)})"
             if choices
             else "before the restore"
         )
@@ -509,44 +524,48 @@ def need_one_history(
     raise RevisionAmbiguous(
         f"revision {revision} is ambiguous: it exists in {len(choices)} histories. Revision numbers were reused after "
         "the cluster was restored to an older revision or bootstrapped again",
-        subject=catalogue.cluster,
+        subject=catalog.cluster,
         ways=choices,
     )
 
 
-def _alike(catalogue: Catalogue, text: str) -> list[Snapshot]:
+def _closest_matches(catalog: Catalog, text: str) -> list[Snapshot]:
     """Return the snapshots that share the longest prefix with `text`, or the newest snapshot if none is similar."""
 
     def prefix_length(snapshot: Snapshot) -> int:
-        names = (_spelled(snapshot), snapshot.id.token)
+        names = (_lowercase_id(snapshot), snapshot.id.token)
         return max(len(commonprefix([text, name])) for name in names)  # noqa: RUF071 - these are not paths
 
-    longest = max(map(prefix_length, catalogue.snapshots), default=0)
-    if longest < SHORTEST_PREFIX:
-        return list(catalogue.snapshots[-1:])
-    return [snapshot for snapshot in catalogue.snapshots if prefix_length(snapshot) == longest]
+    longest = max(map(prefix_length, catalog.snapshots), default=0)
+    if longest < MIN_PREFIX_LENGTH:
+        return list(catalog.snapshots[-1:])
+    return [snapshot for snapshot in catalog.snapshots if prefix_length(snapshot) == longest]
 
 
-def _spelled(snapshot: Snapshot) -> str:
+def _lowercase_id(snapshot: Snapshot) -> str:
     return str(snapshot.id).lower()
 
 
 def _not_found(
-    catalogue: Catalogue, message: str, next_step: str = "", *, near: Sequence[Snapshot] = ()
+    catalog: Catalog, message: str, next_step: str = "", *, near: Sequence[Snapshot] = ()
 ) -> SnapshotNotFound:
-    closest = f". Closest {for_count(len(near), 'match', 'matches')}: {_names(near)}" if near else ""
-    listing = f"etcd-dr snapshot list --cluster {catalogue.cluster}"
-    if catalogue.hidden:
+    closest = (
+        f". Closest {singular_or_plural(len(near), 'match', 'matches')}: {_format_snapshots(near)}" if near else ""
+    )
+    listing = f"etcd-dr snapshot list --cluster {catalog.cluster}"
+    if catalog.hidden:
         next_step = hint(_UNDELETE, next_step)
     return SnapshotNotFound(
         f"{message}{closest}",
-        subject=catalogue.cluster,
+        subject=catalog.cluster,
         next_step=next_step or hint("List the available snapshots:", ShellCommand(listing)),
-        context={"snapshots": len(catalogue.snapshots), "unreadable": len(catalogue.unreadable)},
+        context={"snapshots": len(catalog.snapshots), "unreadable": len(catalog.unreadable)},
     )
 
 
-def _names(snapshots: Sequence[Snapshot]) -> str:
-    descriptions = [f"{snapshot.id} (revision {snapshot.summary.revision})" for snapshot in snapshots[:_MOST_NAMED]]
+def _format_snapshots(snapshots: Sequence[Snapshot]) -> str:
+    descriptions = [
+        f"{snapshot.id} (revision {snapshot.summary.revision})" for snapshot in snapshots[:_MAX_LISTED_SNAPSHOTS]
+    ]
     more = len(snapshots) - len(descriptions)
     return ", ".join(descriptions) + (f" and {more} more" if more else "")

@@ -6,15 +6,15 @@ from collections.abc import Iterator, Sequence
 from datetime import datetime
 
 from etcd_dr.domain.findings import Severity
-from etcd_dr.domain.signatures import Standing
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.judgement import Judgement
+from etcd_dr.domain.signatures import SignatureStatus
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.evaluation import BackupEvaluation
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count, for_count, moment
+from etcd_dr.domain.text import format_count, format_timestamp, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
 
-def judge_signatures(catalogue: Catalogue) -> tuple[Judgement, ...]:
+def evaluate_signatures(catalog: Catalog) -> tuple[BackupEvaluation, ...]:
     """Return the problems with snapshot signatures, most severe first. This requires configured trusted signers.
 
     An unsigned snapshot from before signing was enabled is only informational. A later one indicates a misconfiguration
@@ -22,48 +22,52 @@ def judge_signatures(catalogue: Catalogue) -> tuple[Judgement, ...]:
 
     Hints suggest bulk signing only for snapshots that predate signing, and deletion only if no data remains.
     """
-    evaluations = [*_vanished(catalogue), *_refused(catalogue), *_unsigned(catalogue)]
+    evaluations = [*_check_vanished(catalog), *_check_rejected_signatures(catalog), *_check_unsigned(catalog)]
     return tuple(sorted(evaluations, key=lambda evaluation: -evaluation.severity.rank))
 
 
-def _signing_began_at(catalogue: Catalogue) -> datetime | None:
+def _signing_enabled_at(catalog: Catalog) -> datetime | None:
     """Return the time of the first snapshot that was signed when it was taken, or None if there is none."""
     signed = (
         snapshot.taken_at
-        for snapshot in catalogue.snapshots
-        if snapshot.vouching.standing is Standing.SIGNED and not snapshot.vouching.is_later
+        for snapshot in catalog.snapshots
+        if snapshot.signature.status is SignatureStatus.SIGNED and not snapshot.signature.is_attested
     )
     return min(signed, default=None)
 
 
-def count_unsigned(catalogue: Catalogue) -> dict[str, int]:
+def count_unsigned(catalog: Catalog) -> dict[str, int]:
     """Count the snapshots without a trusted signature, by reason."""
     counts = {
         evaluation.code.removeprefix("signature."): len(evaluation.snapshot_ids)
-        for evaluation in judge_signatures(catalogue)
+        for evaluation in evaluate_signatures(catalog)
     }
     counted = {reason: counts.get(reason, 0) for reason in ("missing", "untrusted", "broken")}
-    return {**counted, "older": len(catalogue.unsigned) - sum(counted.values())}
+    return {**counted, "older": len(catalog.unsigned) - sum(counted.values())}
 
 
-def _unsigned(catalogue: Catalogue) -> Iterator[Judgement]:
+def _check_unsigned(catalog: Catalog) -> Iterator[BackupEvaluation]:
     unsigned = [
-        snapshot for snapshot in reversed(catalogue.unsigned) if snapshot.vouching.standing is Standing.UNSIGNED
+        snapshot for snapshot in reversed(catalog.unsigned) if snapshot.signature.status is SignatureStatus.UNSIGNED
     ]
-    if not unsigned or catalogue.newest is None:
+    if not unsigned or catalog.newest is None:
         return
-    enabled_at = _signing_began_at(catalogue)
-    when = f"after signing was enabled on {moment(enabled_at)}" if enabled_at else "after the last signed snapshot"
-    cutoff = enabled_at or catalogue.newest.taken_at
+    enabled_at = _signing_enabled_at(catalog)
+    when = (
+        f"after signing was enabled on {format_timestamp(enabled_at)}"
+        if enabled_at
+        else "after the last signed snapshot"
+    )
+    cutoff = enabled_at or catalog.newest.taken_at
     new = [snapshot for snapshot in unsigned if snapshot.taken_at >= cutoff]
     old = [snapshot for snapshot in unsigned if snapshot.taken_at < cutoff]
     if new:
-        yield Judgement(
+        yield BackupEvaluation(
             Severity.WARNING,
-            f"{count(len(new), 'unsigned snapshot')} {for_count(len(new), 'was', 'were')} stored {when}. Either one "
+            f"{format_count(len(new), 'unsigned snapshot')} {singular_or_plural(len(new), 'was', 'were')} stored {when}. Either one "
             "of your machines has no signing key, or someone else is writing to the store",
             hint(
-                f"Check where the {for_count(len(new), 'snapshot', 'snapshots')} came from:",
+                f"Check where the {singular_or_plural(len(new), 'snapshot', 'snapshots')} came from:",
                 ShellCommand(f"etcd-dr snapshot show {new[0].id}"),
                 "If one of your machines took the snapshots, set trust.signing_key on that machine. Then sign each "
                 "of those snapshots by ID:",
@@ -73,9 +77,9 @@ def _unsigned(catalogue: Catalogue) -> Iterator[Judgement]:
             snapshot_ids=_ids(new),
         )
     if old:
-        yield Judgement(
+        yield BackupEvaluation(
             Severity.INFO,
-            f"{count(len(old), 'snapshot')} {for_count(len(old), 'was', 'were')} taken before signing was enabled "
+            f"{format_count(len(old), 'snapshot')} {singular_or_plural(len(old), 'was', 'were')} taken before signing was enabled "
             "and will not be selected automatically for a restore",
             hint(
                 "If the snapshots are yours, sign them on a machine that has the signing key:",
@@ -86,21 +90,23 @@ def _unsigned(catalogue: Catalogue) -> Iterator[Judgement]:
         )
 
 
-def _refused(catalogue: Catalogue) -> Iterator[Judgement]:
-    broken = [snapshot for snapshot in reversed(catalogue.unsigned) if snapshot.vouching.standing is Standing.BROKEN]
+def _check_rejected_signatures(catalog: Catalog) -> Iterator[BackupEvaluation]:
+    broken = [
+        snapshot for snapshot in reversed(catalog.unsigned) if snapshot.signature.status is SignatureStatus.BROKEN
+    ]
     untrusted = [
-        snapshot for snapshot in reversed(catalogue.unsigned) if snapshot.vouching.standing is Standing.UNTRUSTED
+        snapshot for snapshot in reversed(catalog.unsigned) if snapshot.signature.status is SignatureStatus.UNTRUSTED
     ]
     if broken:
-        yield Judgement(
+        yield BackupEvaluation(
             Severity.CRITICAL,
-            for_count(
+            singular_or_plural(
                 len(broken),
                 f"snapshot {broken[0].id} has an invalid signature. It was modified or copied from another location",
                 f"{len(broken)} snapshots have invalid signatures. They were modified or copied from another location",
             ),
             hint(
-                f"Do not use {for_count(len(broken), 'this snapshot', 'these snapshots')} until you know who wrote "
+                f"Do not use {singular_or_plural(len(broken), 'this snapshot', 'these snapshots')} until you know who wrote "
                 "to the store. Show the details:",
                 ShellCommand(f"etcd-dr snapshot show {broken[0].id}"),
             ),
@@ -108,10 +114,10 @@ def _refused(catalogue: Catalogue) -> Iterator[Judgement]:
             snapshot_ids=_ids(broken),
         )
     if untrusted:
-        signers = ", ".join(dict.fromkeys(snapshot.vouching.signer for snapshot in untrusted))
-        yield Judgement(
+        signers = ", ".join(dict.fromkeys(snapshot.signature.signer for snapshot in untrusted))
+        yield BackupEvaluation(
             Severity.WARNING,
-            f"{_named(untrusted)} {for_count(len(untrusted), 'is', 'are')} signed by an untrusted signer: {signers}",
+            f"{_describe_snapshots(untrusted)} {singular_or_plural(len(untrusted), 'is', 'are')} signed by an untrusted signer: {signers}",
             hint(
                 "If the key is yours, add its public key to trust.signers. After a key rotation, list both the old "
                 "and the new key.",
@@ -123,15 +129,17 @@ def _refused(catalogue: Catalogue) -> Iterator[Judgement]:
         )
 
 
-def _vanished(catalogue: Catalogue) -> Iterator[Judgement]:
+def _check_vanished(catalog: Catalog) -> Iterator[BackupEvaluation]:
     """Report snapshots that were deleted or whose manifest was replaced.
 
     Invalid signatures are reported separately. If only the manifest was replaced, the data may be intact, so the hint
     must not suggest a deletion.
     """
-    broken_ids = {str(snapshot.id) for snapshot in catalogue.unsigned if snapshot.vouching.standing is Standing.BROKEN}
-    vanished = [entry for entry in catalogue.vanished if entry.snapshot_id not in broken_ids]
-    lost = [entry for entry in vanished if entry.snapshot_id in catalogue.lost_ids]
+    broken_ids = {
+        str(snapshot.id) for snapshot in catalog.unsigned if snapshot.signature.status is SignatureStatus.BROKEN
+    }
+    vanished = [entry for entry in catalog.vanished if entry.snapshot_id not in broken_ids]
+    lost = [entry for entry in vanished if entry.snapshot_id in catalog.lost_ids]
     if not vanished:
         return
     last = (lost or vanished)[-1]
@@ -151,7 +159,7 @@ def _vanished(catalogue: Catalogue) -> Iterator[Judgement]:
             f"referenced by {last.named_by}"
         )
         next_step = "The snapshot data may be intact. Restore the original version of manifest.json."
-    yield Judgement(
+    yield BackupEvaluation(
         Severity.CRITICAL,
         summary,
         hint("Check the older object versions in the bucket. See `etcd-dr docs runbooks/signatures`.", next_step),
@@ -160,7 +168,7 @@ def _vanished(catalogue: Catalogue) -> Iterator[Judgement]:
     )
 
 
-def _named(snapshots: Sequence[Snapshot]) -> str:
+def _describe_snapshots(snapshots: Sequence[Snapshot]) -> str:
     return f"snapshot {snapshots[0].id}" if len(snapshots) == 1 else f"{len(snapshots)} snapshots"
 
 

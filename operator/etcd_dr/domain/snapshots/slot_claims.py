@@ -37,12 +37,12 @@ class SlotClaim(StoredRecord):
     claimed_at: AwareDatetime
     token: str
 
-    def gives_way_to(self, *, holder: str, fencing: int | None, watched_seconds: float) -> bool:
+    def allows_takeover(self, *, holder: str, fencing: int | None, observed_seconds: float) -> bool:
         """Return whether `holder` may take over the slot after observing this claim for `observed_seconds`.
 
         A replica with a later lease term does not have to wait, because the claim's author has lost the lease.
         """
-        if self.holder == holder or watched_seconds >= self.life_seconds:
+        if self.holder == holder or observed_seconds >= self.life_seconds:
             return True
         return fencing is not None and self.fencing is not None and fencing > self.fencing
 

@@ -10,23 +10,23 @@ from functools import cached_property
 from types import MappingProxyType
 from typing import Protocol
 
-from etcd_dr.domain.cluster_content import ClusterContent
+from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import StoredRecord
-from etcd_dr.domain.signatures import NOT_ASKED, Vouching
+from etcd_dr.domain.signatures import SIGNATURE_NOT_CHECKED, SignatureCheck
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.pin import Pin
-from etcd_dr.domain.snapshots.proof import (
-    HIGHEST_FIRST,
-    Proof,
-    ProofLevel,
-    ProofOrigin,
-    ProofResult,
-    are_proving,
-    newest_by_level,
-)
 from etcd_dr.domain.snapshots.summary import SnapshotSummary, VerificationSummary
+from etcd_dr.domain.snapshots.verification import (
+    HIGHEST_FIRST,
+    Verification,
+    VerificationLevel,
+    VerificationOrigin,
+    VerificationResult,
+    newest_by_level,
+    passes_required_levels,
+)
 
 
 class DataPresence(StrEnum):
@@ -41,7 +41,7 @@ class SnapshotRecords(StoredRecord):
     """A snapshot's manifest and its verification results, oldest first."""
 
     manifest: Manifest
-    proofs: tuple[Proof, ...]
+    proofs: tuple[Verification, ...]
 
     def load(self) -> SnapshotRecords:
         return self
@@ -67,29 +67,33 @@ class Snapshot:
     data: DataPresence = DataPresence.PRESENT
     clock_lead: timedelta = timedelta(0)
     """How far the writer's clock was ahead of the store's clock when the snapshot was taken."""
-    vouching: Vouching = NOT_ASKED
+    signature: SignatureCheck = SIGNATURE_NOT_CHECKED
     """The result of checking the manifest's signature, which also covers the objects that the manifest refers to."""
 
     @classmethod
     def of(
         cls,
         manifest: Manifest,
-        proofs: tuple[Proof, ...] = (),
+        verifications: tuple[Verification, ...] = (),
         pin: Pin | None = None,
         data: DataPresence = DataPresence.PRESENT,
         clock_lead: timedelta = timedelta(0),
         *,
-        vouching: Vouching = NOT_ASKED,
+        signature: SignatureCheck = SIGNATURE_NOT_CHECKED,
     ) -> Snapshot:
-        records = SnapshotRecords(manifest=manifest, proofs=proofs)
-        return cls(SnapshotSummary.of(manifest, proofs), records, pin, data, clock_lead, vouching)
+        records = SnapshotRecords(manifest=manifest, proofs=verifications)
+        return cls(SnapshotSummary.of(manifest, verifications), records, pin, data, clock_lead, signature)
 
-    def with_records(self, *, manifest: Manifest | None = None, proofs: tuple[Proof, ...] | None = None) -> Snapshot:
+    def with_records(
+        self, *, manifest: Manifest | None = None, verifications: tuple[Verification, ...] | None = None
+    ) -> Snapshot:
         """Return a copy with a different manifest or different verification results."""
-        records = SnapshotRecords(manifest=manifest or self.manifest, proofs=self.proofs if proofs is None else proofs)
+        records = SnapshotRecords(
+            manifest=manifest or self.manifest, proofs=self.verifications if verifications is None else verifications
+        )
         return replace(self, summary=SnapshotSummary.of(records.manifest, records.proofs), records=records)
 
-    def without_proofs(self) -> Snapshot:
+    def without_verifications(self) -> Snapshot:
         """Return a copy that has no verification results, without parsing the records."""
         return replace(self, summary=self.summary._replace(verifications=()))
 
@@ -103,7 +107,7 @@ class Snapshot:
             and self.pin == other.pin
             and self.data == other.data
             and self.clock_lead == other.clock_lead
-            and self.vouching == other.vouching
+            and self.signature == other.signature
             and (self.records is other.records or self.records.load() == other.records.load())
         )
 
@@ -116,7 +120,7 @@ class Snapshot:
         return self.records.load().manifest
 
     @property
-    def proofs(self) -> tuple[Proof, ...]:
+    def verifications(self) -> tuple[Verification, ...]:
         return self.records.load().proofs if self.summary.verifications else ()
 
     @property
@@ -132,7 +136,7 @@ class Snapshot:
         return self.order[1]
 
     @property
-    def lasting_keys(self) -> int | None:
+    def non_event_keys(self) -> int | None:
         """The number of live keys excluding Kubernetes Events, or None if the Events were not counted."""
         events = self.summary.event_keys
         return None if events is None else self.summary.live_keys - events
@@ -140,7 +144,7 @@ class Snapshot:
     @property
     def restorable_since(self) -> datetime:
         """When the snapshot became available. For an external backup, this is when the file was written."""
-        external = self.summary.watched
+        external = self.summary.external_file
         return self.finished_at if external is None else min(external.modified_at, self.finished_at)
 
     @property
@@ -165,16 +169,16 @@ class Snapshot:
     def expects(self) -> Expectations | None:
         """The most recent description of the environment that the snapshot depends on, or None if there is none."""
         newest = max(
-            (verification for verification in self.proofs if verification.expects),
+            (verification for verification in self.verifications if verification.expects),
             key=lambda verification: verification.at,
             default=None,
         )
         return newest.expects if newest is not None else self.manifest.expects
 
     @property
-    def content(self) -> ClusterContent | None:
+    def content(self) -> ClusterFingerprint | None:
         """The data that identifies the snapshot's cluster, or None if it was not recorded."""
-        for environment in (self.manifest.expects, *(verification.expects for verification in self.proofs)):
+        for environment in (self.manifest.expects, *(verification.expects for verification in self.verifications)):
             if environment is not None and environment.content is not None:
                 return environment.content
         return None
@@ -184,7 +188,7 @@ class Snapshot:
         return self.summary.is_encrypted
 
     @cached_property
-    def locks(self) -> tuple[frozenset[str], ...]:
+    def recipient_sets(self) -> tuple[frozenset[str], ...]:
         """The distinct sets of age recipients of the data and the companion files.
 
         Decryption needs one key from each set. The result is empty if nothing is encrypted or no recipients were
@@ -194,23 +198,23 @@ class Snapshot:
         return tuple(frozenset(recipients) for recipients in parts if recipients)
 
     @cached_property
-    def newest_results(self) -> Mapping[ProofLevel, VerificationSummary]:
+    def newest_results(self) -> Mapping[VerificationLevel, VerificationSummary]:
         """The summaries of `newest_verifications`, which are available without parsing the records."""
         return newest_by_level(self.summary.verifications)
 
     @property
-    def drill(self) -> Proof | None:
+    def drill(self) -> Verification | None:
         """The verification result of the newest drill, or None if the snapshot was never drilled."""
-        if ProofLevel.RESTORABLE not in self.newest_results:
+        if VerificationLevel.RESTORABLE not in self.newest_results:
             return None
-        return self.newest_proofs[ProofLevel.RESTORABLE]
+        return self.newest_verifications[VerificationLevel.RESTORABLE]
 
     @cached_property
-    def newest_proofs(self) -> Mapping[ProofLevel, Proof]:
-        return MappingProxyType(newest_by_level(self.proofs))
+    def newest_verifications(self) -> Mapping[VerificationLevel, Verification]:
+        return MappingProxyType(newest_by_level(self.verifications))
 
     @property
-    def is_gone(self) -> bool:
+    def is_data_missing(self) -> bool:
         return self.data is DataPresence.MISSING
 
     @property
@@ -221,37 +225,39 @@ class Snapshot:
     @cached_property
     def damage(self) -> str:
         """A human-readable description of the damage, or an empty string if no damage is known."""
-        if self.is_gone and (external := self.summary.watched) is not None:
+        if self.is_data_missing and (external := self.summary.external_file) is not None:
             return (
                 f"the file {external.name} no longer exists in {external.store}, or clusters[].watch does not point to "
                 "that location"
             )
-        if self.is_gone:
+        if self.is_data_missing:
             return "the snapshot data is missing from the store"
         if self.data is DataPresence.SIZE_DIFFERS:
             return (
                 f"the size of the snapshot data differs from the {self.summary.stored_size_bytes} bytes that were "
                 "written"
             )
-        if all(newest.result is not ProofResult.FAILED for newest in self.newest_results.values()):
+        if all(newest.result is not VerificationResult.FAILED for newest in self.newest_results.values()):
             return ""
         failed = [
-            verification for verification in self.newest_proofs.values() if verification.result is ProofResult.FAILED
+            verification
+            for verification in self.newest_verifications.values()
+            if verification.result is VerificationResult.FAILED
         ]
         return "; ".join(f"{verification.level}: {verification.detail}" for verification in failed)
 
     @cached_property
-    def is_proven(self) -> bool:
+    def is_verified(self) -> bool:
         """Whether the snapshot passed the `stored` and `intact` verifications and is not known to be damaged."""
-        return self.was_proven and not self.is_damaged
+        return self.was_verified and not self.is_damaged
 
     @property
-    def was_proven(self) -> bool:
+    def was_verified(self) -> bool:
         """Whether the snapshot passed verification, regardless of whether its data still exists."""
-        return are_proving(self.newest_results)
+        return passes_required_levels(self.newest_results)
 
     @cached_property
-    def opened_at(self) -> datetime | None:
+    def decrypted_at(self) -> datetime | None:
         """When the stored object was last decrypted and verified, or None if it never was.
 
         The operator verifies only its scratch copy, so this is the only evidence that a working private key exists.
@@ -260,13 +266,13 @@ class Snapshot:
             verification.at
             for verification in self.summary.verifications
             if verification.passed
-            and verification.origin is ProofOrigin.STORED_OBJECT
-            and verification.level is not ProofLevel.STORED
+            and verification.origin is VerificationOrigin.STORED_OBJECT
+            and verification.level is not VerificationLevel.STORED
         )
         return max(times, default=None)
 
     @cached_property
-    def level(self) -> ProofLevel | None:
+    def level(self) -> VerificationLevel | None:
         """The highest verification level that passed, or None if none passed or the snapshot is damaged."""
         if self.is_damaged:
             return None

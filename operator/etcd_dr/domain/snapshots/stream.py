@@ -14,8 +14,8 @@ TRAILER_BYTES = 32
 META_MAGIC = 0xED0CDAED
 PAGE_SIZES = tuple(512 << shift for shift in range(8))
 _META = struct.Struct("<16xIII")  # The page header, magic, version and page size (bbolt's page.go and db.go).
-_FIRST_PAGES = 4  # Two meta pages, a freelist and a leaf (`init` in bbolt's db.go).
-_IDLE_MESSAGES = 100
+_MIN_PAGES = 4  # Two meta pages, a freelist and a leaf (`init` in bbolt's db.go).
+_MAX_EMPTY_MESSAGES = 100
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +44,7 @@ class StreamCheck:
         self._announced: int | None = None
         self._is_first = True
         self._admitted = 0
-        self._idle = 0
+        self._empty_messages = 0
         self._tail = b""
         self._sha256 = hashlib.sha256()
         self._digested = 0
@@ -56,8 +56,8 @@ class StreamCheck:
             self._is_first = False
             self._announced = None if remaining_bytes is None else len(blob) + remaining_bytes
         if not blob:
-            return self._admit_nothing(remaining_bytes)
-        self._idle = 0
+            return self._admit_empty(remaining_bytes)
+        self._empty_messages = 0
         if self._announced is None:
             return self._admit_unannounced(blob)
         return self._admit_announced(blob, remaining_bytes)
@@ -75,7 +75,7 @@ class StreamCheck:
         self._check_size(self._admitted)
         computed = self._sha256.digest()
         if self._tail != computed:
-            raise self._broken(
+            raise self._error(
                 f"checksum mismatch: the snapshot ends with {self._tail.hex()[:12]}..., but the SHA-256 of its data "
                 f"is {computed.hex()[:12]}..."
             )
@@ -87,14 +87,14 @@ class StreamCheck:
             trailer_digest=Digest.of_sha256(computed),
         )
 
-    def _admit_nothing(self, remaining_bytes: int | None) -> bytes:
-        self._idle += 1
+    def _admit_empty(self, remaining_bytes: int | None) -> bytes:
+        self._empty_messages += 1
         if remaining_bytes:
-            raise self._broken(
+            raise self._error(
                 f"the member cannot read its database: it sent an empty message with {remaining_bytes} bytes remaining"
             )
-        if self._idle > _IDLE_MESSAGES:
-            raise self._broken("received too many empty messages from the member")
+        if self._empty_messages > _MAX_EMPTY_MESSAGES:
+            raise self._error("received too many empty messages from the member")
         return b""
 
     def _admit_announced(self, blob: bytes, remaining_bytes: int | None) -> bytes:
@@ -102,15 +102,15 @@ class StreamCheck:
         if self._admitted == announced:
             self._tail += blob
             if len(self._tail) > TRAILER_BYTES:
-                raise self._broken(
+                raise self._error(
                     f"received more than the announced {announced} bytes and the {TRAILER_BYTES}-byte checksum"
                 )
             return b""
         self._admitted += len(blob)
         if self._admitted > announced:
-            raise self._broken(f"received more than the announced {announced} bytes")
+            raise self._error(f"received more than the announced {announced} bytes")
         if remaining_bytes != announced - self._admitted:
-            raise self._broken(
+            raise self._error(
                 f"the member reported {remaining_bytes} remaining bytes, expected {announced - self._admitted}"
             )
         return blob
@@ -126,27 +126,27 @@ class StreamCheck:
         if len(block) >= _META.size:
             magic, _, self._page_size = _META.unpack_from(block)
             if magic != META_MAGIC or self._page_size not in PAGE_SIZES:
-                raise self._broken("the stream does not start with an etcd database page")
+                raise self._error("the stream does not start with an etcd database page")
         if self._announced is not None:
             self._check_size(self._announced)
 
     def _check_size(self, data_bytes: int) -> None:
-        if data_bytes < _FIRST_PAGES * PAGE_SIZES[0] or data_bytes < _FIRST_PAGES * self._page_size:
-            raise self._broken(f"the snapshot is too small to be an etcd database ({data_bytes} bytes)")
+        if data_bytes < _MIN_PAGES * PAGE_SIZES[0] or data_bytes < _MIN_PAGES * self._page_size:
+            raise self._error(f"the snapshot is too small to be an etcd database ({data_bytes} bytes)")
         if data_bytes % self._page_size:
-            raise self._broken(
+            raise self._error(
                 f"the snapshot size ({data_bytes} bytes) is not a multiple of the page size ({self._page_size} bytes)"
             )
 
     def _check_end(self) -> None:
         if not self._admitted and not self._tail:
-            raise self._broken("the stream ended without any data")
+            raise self._error("the stream ended without any data")
         if self._announced is not None and self._admitted < self._announced:
-            raise self._broken(f"the stream ended after {self._admitted} of {self._announced} bytes")
+            raise self._error(f"the stream ended after {self._admitted} of {self._announced} bytes")
         if len(self._tail) < TRAILER_BYTES:
-            raise self._broken("the stream ended without a checksum")
+            raise self._error("the stream ended without a checksum")
 
-    def _broken(self, message: str) -> StreamBroken:
+    def _error(self, message: str) -> StreamBroken:
         return StreamBroken(
             message,
             subject=self._subject,

@@ -18,25 +18,30 @@ from etcd_dr.domain.snapshots.manifest import (
     SAFETY_LABEL,
     ComparedChanges,
     EarlierSnapshot,
+    ExternalBackupLocation,
     Manifest,
     TopologyMember,
-    WatchedFile,
     recipients_of,
 )
-from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
+from etcd_dr.domain.snapshots.verification import (
+    Verification,
+    VerificationLevel,
+    VerificationOrigin,
+    VerificationResult,
+)
 
 
 class VerificationSummary(NamedTuple):
     """A verification result without its details."""
 
-    level: ProofLevel
-    result: ProofResult
+    level: VerificationLevel
+    result: VerificationResult
     at: AwareDatetime
-    origin: ProofOrigin
+    origin: VerificationOrigin
 
     @property
     def passed(self) -> bool:
-        return self.result is ProofResult.PASSED
+        return self.result is VerificationResult.PASSED
 
 
 class SnapshotSummary(NamedTuple):
@@ -72,13 +77,13 @@ class SnapshotSummary(NamedTuple):
     previous: tuple[EarlierSnapshot, ...] | None
     """The manifest's links to earlier snapshots, or None if its release did not record such links."""
     changes: ComparedChanges | None
-    watched: WatchedFile | None
+    external_file: ExternalBackupLocation | None
     external_topology: tuple[TopologyMember, ...]
     """The members in an external backup, which identify its cluster. Empty for all other snapshots."""
     verifications: tuple[VerificationSummary, ...]
 
     @classmethod
-    def of(cls, manifest: Manifest, proofs: Sequence[Proof]) -> SnapshotSummary:
+    def of(cls, manifest: Manifest, verifications: Sequence[Verification]) -> SnapshotSummary:
         database = manifest.database
         companions = manifest.companions
         return cls(
@@ -109,17 +114,17 @@ class SnapshotSummary(NamedTuple):
             is_confirmed=manifest.is_confirmed,
             previous=manifest.previous if "previous" in manifest.model_fields_set else None,
             changes=manifest.changes,
-            watched=manifest.watched,
+            external_file=manifest.watched,
             external_topology=manifest.topology if manifest.watched else (),
             verifications=tuple(
-                VerificationSummary(proof.level, proof.result, proof.at, proof.made_from) for proof in proofs
+                VerificationSummary(proof.level, proof.result, proof.at, proof.made_from) for proof in verifications
             ),
         )
 
     @property
     def is_imported(self) -> bool:
         """Whether a user imported the file. An external backup that is only monitored does not count."""
-        return self.source_kind == "import" and self.watched is None
+        return self.source_kind == "import" and self.external_file is None
 
     @property
     def is_safety_snapshot(self) -> bool:

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from prometheus_client import Counter, Gauge, Histogram
 
-from etcd_dr.domain.snapshots.proof import ProofResult
+from etcd_dr.domain.snapshots.verification import VerificationResult
 from etcd_dr.operator.metrics import sections
 
 
@@ -77,7 +77,7 @@ COUNTERS = (
         "drill",
         "cluster store result",
         "Number of drills run by this process, by result: `passed`, `failed` or `inconclusive`.",
-        values=tuple(ProofResult),
+        values=tuple(VerificationResult),
     ),
     CounterRow(
         sections.JOBS,

@@ -13,19 +13,19 @@ from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Any, Generic, TypeVar
 
-from etcd_dr.domain.changes.recording import KnownChanges
-from etcd_dr.domain.clock_skew import is_ahead
+from etcd_dr.domain.changes.recording import ChangeLogStatus
+from etcd_dr.domain.clock_skew import is_in_future
 from etcd_dr.domain.defragmentation import Defragmentation
 from etcd_dr.domain.health.report import HealthReport, MemberHealth
 from etcd_dr.domain.members.observation import Certificate
 from etcd_dr.domain.readiness.objectives import ObjectivesReport, ObjectiveStatus
 from etcd_dr.domain.readiness.verdict import Readiness
-from etcd_dr.domain.recovery.status import WatchedRecovery
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.pin import KeyFall
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.recovery.status import MonitoredRecovery
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.pin import KeyCountDrop
 from etcd_dr.domain.snapshots.signature_findings import count_unsigned
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
 from etcd_dr.domain.upgrades.report import OutlookVerdict, UpgradeReport
 from etcd_dr.operator.metrics import sections
 from etcd_dr.operator.status import ClusterState
@@ -111,14 +111,14 @@ def _process_leadership(scrape: Scrape) -> Iterator[Labeled[Leadership]]:
 class _CatalogStatistics:
     """Values that are derived from a catalog once per scrape and shared by several gauges."""
 
-    def __init__(self, catalogue: Catalogue, now: datetime) -> None:
-        self.catalogue = catalogue
+    def __init__(self, catalog: Catalog, now: datetime) -> None:
+        self.catalog = catalog
         self._now = now
-        self.newest = catalogue.newest
+        self.newest = catalog.newest
         self.database = self.newest.manifest.database if self.newest else None
-        self.verifications = self.newest.newest_proofs if self.newest else {}
-        self.verified = [snapshot for snapshot in catalogue.snapshots if snapshot.is_proven]
-        drills = [result.drill for _, result in catalogue.drills]
+        self.verifications = self.newest.newest_verifications if self.newest else {}
+        self.verified = [snapshot for snapshot in catalog.snapshots if snapshot.is_verified]
+        drills = [result.drill for _, result in catalog.drills]
         self.last_drill = next(iter(drills), None)
         self.timed_drill = next((drill for drill in drills if drill and drill.rto_seconds is not None), None)
 
@@ -127,26 +127,26 @@ class _CatalogStatistics:
 
     @property
     def drilled_at(self) -> datetime | None:
-        return self._latest((self.catalogue.last_good_drill_at, self.catalogue.recovered_at))
+        return self._latest((self.catalog.last_good_drill_at, self.catalog.recovered_at))
 
     def count_by_level(self) -> Mapping[Any, SampleValue]:
-        count = Counter(snapshot.level.value if snapshot.level else "none" for snapshot in self.catalogue.snapshots)
-        return {level: count[str(level)] for level in (*ProofLevel, "none")}
+        count = Counter(snapshot.level.value if snapshot.level else "none" for snapshot in self.catalog.snapshots)
+        return {level: count[str(level)] for level in (*VerificationLevel, "none")}
 
     def hash_matches(self) -> SampleValue:
-        result = self.verifications.get(ProofLevel.CONSISTENT)
-        return None if result is None or result.result is ProofResult.INCONCLUSIVE else result.passed
+        result = self.verifications.get(VerificationLevel.CONSISTENT)
+        return None if result is None or result.result is VerificationResult.INCONCLUSIVE else result.passed
 
     def drill_phases(self) -> Mapping[Any, SampleValue]:
         return dict(self.last_drill.phases) if self.last_drill else {}
 
     def _latest(self, timestamps: Iterable[datetime | None]) -> datetime | None:
         """Return the latest timestamp, ignoring future timestamps because they would suppress staleness alerts."""
-        return max((at for at in timestamps if at is not None and not is_ahead(at, now=self._now)), default=None)
+        return max((at for at in timestamps if at is not None and not is_in_future(at, now=self._now)), default=None)
 
 
 def _catalog_statistics(state: ClusterState, now: datetime) -> _CatalogStatistics | None:
-    return _CatalogStatistics(state.catalogue, now) if state.catalogue is not None else None
+    return _CatalogStatistics(state.catalog, now) if state.catalog is not None else None
 
 
 def _objective_statuses(report: ObjectivesReport) -> dict[tuple[str, str], bool]:
@@ -157,14 +157,14 @@ def _objective_statuses(report: ObjectivesReport) -> dict[tuple[str, str], bool]
     return values
 
 
-def _mass_deletions(scrape: Scrape) -> Iterator[Labeled[KeyFall | None]]:
+def _mass_deletions(scrape: Scrape) -> Iterator[Labeled[KeyCountDrop | None]]:
     for state in scrape.states:
-        if state.tripwire is not None and state.catalogue is not None:
-            deletion = state.trip(scrape.now)
-            yield (state.cluster, state.store), deletion.fall if deletion else None
+        if state.tripwire is not None and state.catalog is not None:
+            deletion = state.open_mass_deletion(scrape.now)
+            yield (state.cluster, state.store), deletion.drop if deletion else None
 
 
-def _recoveries(scrape: Scrape) -> Iterator[Labeled[WatchedRecovery]]:
+def _recoveries(scrape: Scrape) -> Iterator[Labeled[MonitoredRecovery]]:
     """Yield each cluster's current recovery, unless it may be outdated because the last store read failed."""
     for state in scrape.states:
         recovery = state.recovery.value
@@ -262,7 +262,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         _per_store(lambda state, _: state),
         GaugeRow(
             "store_probe_success",
-            lambda state: state.store_failure is None if state.store_was_asked else None,
+            lambda state: state.store_failure is None if state.store_read_attempted else None,
             "Whether the last read of the store succeeded (1) or failed (0).",
         ),
         GaugeRow(
@@ -272,7 +272,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         ),
         GaugeRow(
             "catalogue_timestamp_seconds",
-            lambda state: state.catalogue_read_at,
+            lambda state: state.catalog_read_at,
             "Unix time of the last successful read of the store.",
         ),
         GaugeRow(
@@ -288,7 +288,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         _per_store(_catalog_statistics),
         GaugeRow(
             "last_success_timestamp_seconds",
-            lambda stats: {"full": stats.last_taken_at(stats.catalogue.snapshots) or 0},
+            lambda stats: {"full": stats.last_taken_at(stats.catalog.snapshots) or 0},
             "Unix time of the latest snapshot, or 0 if there are no snapshots.",
             "kind",
         ),
@@ -307,13 +307,13 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         GaugeRow(
             "catalog_corrupt_objects",
             lambda stats: (
-                sum(snapshot.is_damaged for snapshot in stats.catalogue.snapshots) + len(stats.catalogue.unreadable)
+                sum(snapshot.is_damaged for snapshot in stats.catalog.snapshots) + len(stats.catalog.unreadable)
             ),
             "Number of snapshots that failed verification, plus records that cannot be parsed.",
         ),
         GaugeRow(
             "snapshots_unsigned",
-            lambda stats: count_unsigned(stats.catalogue),
+            lambda stats: count_unsigned(stats.catalog),
             "Number of snapshots without a trusted signature, by reason: `missing` (unsigned, taken after signing "
             "was enabled), `older` (taken before signing was enabled), `untrusted` (signed by another key) or "
             "`broken` (modified or copied).",
@@ -321,13 +321,13 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         ),
         GaugeRow(
             "snapshots_vanished",
-            lambda stats: len(stats.catalogue.vanished),
+            lambda stats: len(stats.catalog.vanished),
             "Number of snapshots that are missing from the store although a signed record lists them. Recorded "
             "deletions are not counted.",
         ),
         GaugeRow(
             "catalog_uncommitted",
-            lambda stats: len(stats.catalogue.uncommitted),
+            lambda stats: len(stats.catalog.uncommitted),
             "Number of snapshot folders without a manifest (uploads that are in progress or were interrupted).",
         ),
         GaugeRow(
@@ -350,7 +350,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         ),
         GaugeRow(
             "drill_last_result",
-            lambda stats: stats.catalogue.last_drill[1].passed if stats.catalogue.last_drill else None,
+            lambda stats: stats.catalog.last_drill[1].passed if stats.catalog.last_drill else None,
             "Whether the last conclusive drill passed (1) or failed (0).",
         ),
         GaugeRow(
@@ -387,18 +387,18 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
             "Size of the latest snapshot in the store.",
         ),
     ),
-    GaugeTable[KnownChanges](
+    GaugeTable[ChangeLogStatus](
         sections.CHANGES,
         "cluster store",
         _per_store(ClusterState.known_changes),
         GaugeRow(
             "changes_enabled",
-            lambda changes: changes.terms.is_enabled,
+            lambda changes: changes.settings.is_enabled,
             "Whether continuous recording is enabled with `changes.enabled` (1) or not (0).",
         ),
         GaugeRow(
             "changes_recording",
-            lambda changes: changes.is_received,
+            lambda changes: changes.is_receiving,
             "Whether this replica is recording changes (1) or not (0). Only the leader records.",
         ),
         GaugeRow(
@@ -414,7 +414,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         ),
         GaugeRow(
             "changes_behind_limit_seconds",
-            lambda changes: changes.terms.behind_after,
+            lambda changes: changes.settings.max_lag,
             "Maximum allowed lag of the change log. This is six times `changes.interval`, and at least three minutes.",
         ),
         GaugeRow(
@@ -429,7 +429,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         ),
         GaugeRow(
             "changes_waiting_limit_bytes",
-            lambda changes: changes.terms.max_waiting_bytes,
+            lambda changes: changes.settings.max_waiting_bytes,
             "Configured value of `changes.max_waiting_bytes`.",
         ),
         GaugeRow(
@@ -449,7 +449,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         ),
         GaugeRow(
             "changes_agree",
-            lambda changes: changes.is_agreed,
+            lambda changes: changes.matches_snapshot,
             "Whether the last comparison of the change log with a snapshot passed (1) or failed (0).",
         ),
     ),
@@ -459,14 +459,14 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         _per_store(ClusterState.readiness),
         GaugeRow(
             "recoverable",
-            lambda readiness: readiness.answer,
+            lambda readiness: readiness.verdict,
             "Whether the cluster can be recovered: `yes`, `yes-but`, `unknown` or `no`. The value is 1 for the "
             "current result.",
             "answer",
         ),
         GaugeRow(
             "recoverable_reason",
-            lambda readiness: {(reason.code, reason.weight.value): 1 for reason in readiness.reasons},
+            lambda readiness: {(reason.code, reason.severity.value): 1 for reason in readiness.reasons},
             "Reasons for the readiness result, by code and weight. The weight is `obstacle`, `doubt`, `reservation` "
             "or `note`. The value is always 1.",
             "code weight",
@@ -506,7 +506,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         ),
         GaugeRow(
             "rpo_schedule_seconds",
-            lambda report: report.rpo.schedule_takes,
+            lambda report: report.rpo.max_scheduled_loss,
             "Worst-case data loss window of the schedule, assuming that every run succeeds.",
         ),
         GaugeRow(
@@ -516,7 +516,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         ),
         GaugeRow(
             "rpo_kept_objective_ratio",
-            lambda report: report.history.share_wanted if report.history else None,
+            lambda report: report.history.target_share if report.history else None,
             "Configured value of `objectives.rpo_share`.",
         ),
         GaugeRow(
@@ -572,7 +572,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
             "Duration of the last key count.",
         ),
     ),
-    GaugeTable[KeyFall | None](
+    GaugeTable[KeyCountDrop | None](
         sections.MASS_DELETION,
         "cluster store",
         _mass_deletions,
@@ -597,7 +597,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
             "Unix time when the mass deletion was detected.",
         ),
     ),
-    GaugeTable[WatchedRecovery](
+    GaugeTable[MonitoredRecovery](
         sections.RECOVERIES,
         "cluster recovery",
         _recoveries,
@@ -676,7 +676,9 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         _members,
         GaugeRow(
             "member_up",
-            lambda member: {member.role.value: member.answers or member.is_catching_up} if member.was_asked else {},
+            lambda member: (
+                {member.role.value: member.is_reachable or member.is_catching_up} if member.was_queried else {}
+            ),
             "Whether the member responds (1) or not (0). Absent for a member that has no configured endpoint.",
             "role",
         ),
@@ -736,7 +738,7 @@ GAUGES: tuple[GaugeTable[Any], ...] = (
         _per_cluster(lambda state: state),
         GaugeRow(
             "defragmentation_put_off",
-            lambda state: state.upkeep_waits_for,
+            lambda state: state.defragmentation_postponed_reason,
             "Set to 1 while a required defragmentation is postponed, labeled by reason. Absent if no "
             "defragmentation is pending.",
             "reason",

@@ -35,7 +35,7 @@ class Counters:
                 f"etcd_dr_{row.name}", _strip_markdown(row.text), labels, registry=registry, **options
             )
 
-    def begin(self, **labels: str) -> None:
+    def initialize(self, **labels: str) -> None:
         """Create the series that use exactly these labels, with the value 0.
 
         If the values of a metric's last label are known, one series is created for each value. This is necessary
@@ -75,7 +75,7 @@ class OperatorMetrics(Counters, Collector):
         self.registry = CollectorRegistry()
         super().__init__(self.registry, COUNTERS)
         for state in board.all():
-            self.begin(cluster=state.cluster, store=state.store)
+            self.initialize(cluster=state.cluster, store=state.store)
         Info("etcd_dr_build", "Version of etcd-dr.", registry=self.registry).info({"version": __version__})
         self.registry.register(self)
 

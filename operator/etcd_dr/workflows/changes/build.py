@@ -28,18 +28,18 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
 from etcd_dr import boltdb
-from etcd_dr.boltdb.extending import cut_behind_pages, extend_database
-from etcd_dr.boltdb.records import LeftOut, NewRecords, OldRecords, Rows, leases_in_use, left_out
-from etcd_dr.boltdb.source import opened
-from etcd_dr.domain.changes.change_log import ChangeLog, Moment
-from etcd_dr.domain.changes.payload import place_of
+from etcd_dr.boltdb.extending import extend_database, truncate_after_pages
+from etcd_dr.boltdb.records import CompactionPlan, NewRecords, OldRecords, RecordRows, leases_in_use, plan_compaction
+from etcd_dr.boltdb.source import open_source
+from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
+from etcd_dr.domain.changes.payload import revision_key
 from etcd_dr.domain.digest import Digest
-from etcd_dr.domain.protobuf import encoded_field, signed
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.proof import ProofResult
-from etcd_dr.domain.snapshots.raised_revisions import is_one_history, revision_of
+from etcd_dr.domain.protobuf import encode_field, to_int64
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.revision_bump import revision_of, share_history
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count
+from etcd_dr.domain.snapshots.verification import VerificationResult
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import (
     DecryptionFailed,
     FileUnreadable,
@@ -55,19 +55,19 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.machine import FileSink, ScratchSpace, whole_file
+from etcd_dr.ports.files import FileSink, ScratchSpace, atomic_file
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.changes.behind import ChangesBehind
+from etcd_dr.workflows.changes.replay import ChangeReplay
 from etcd_dr.workflows.transfer import read_plain
 
 if TYPE_CHECKING:
     from hashlib import _Hash as Hash
 
 
-_HASHED_AT_ONCE = 8 << 20
-_SOON = 60
+_HASH_BLOCK_BYTES = 8 << 20
+_EXPIRED_LEASE_TTL_SECONDS = 60
 """The TTL for a lease that had already expired when the recorder queried it. Its keys were short-lived."""
-_UNKNOWN = 3600
+_UNKNOWN_LEASE_TTL_SECONDS = 3600
 """The TTL for a lease that was never recorded. Without a lease, its keys would never expire."""
 
 
@@ -92,7 +92,7 @@ class RestorePointDependencies(ApplyChangesDependencies, Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class KeptHistory:
+class HistoryRetention:
     """Controls how much superseded history is kept in the database of a restore point.
 
     The default imitates the Kubernetes API server, which compacts every five minutes up to the revision from five
@@ -101,17 +101,17 @@ class KeptHistory:
     """
 
     duration: timedelta = timedelta(minutes=10)
-    least_bytes: int = 16 << 20
+    min_compacted_bytes: int = 16 << 20
 
 
-AS_KEPT = KeptHistory()
-WHOLE_HISTORY = KeptHistory(least_bytes=1 << 62)
-_COMPRESSED = 8
+DEFAULT_HISTORY = HistoryRetention()
+FULL_HISTORY = HistoryRetention(min_compacted_bytes=1 << 62)
+_COMPRESSION_RATIO = 8
 """The minimum expected compression ratio of change log segments, used to estimate the required disk space."""
 
 
 @dataclass(frozen=True, slots=True)
-class BuiltMoment:
+class RestorePointFile:
     """An unencrypted snapshot file that was built for a restore point.
 
     `revision` is the file's last revision, which was written at the time `at`. `changes` is the number of changes
@@ -128,15 +128,15 @@ class BuiltMoment:
     changes_digest: Digest | None = None
 
 
-def room_for(restore_point: Moment) -> int:
+def estimate_database_bytes(restore_point: RestorePoint) -> int:
     """Estimate the size of a restore point's database."""
-    return restore_point.snapshot.summary.database_bytes + _COMPRESSED * sum(
+    return restore_point.snapshot.summary.database_bytes + _COMPRESSION_RATIO * sum(
         segment.size_bytes for segment in restore_point.segments
     )
 
 
-def fetch_moment(
-    moment: Moment,
+def fetch_restore_point(
+    restore_point: RestorePoint,
     destination: Path,
     *,
     archive: Archive,
@@ -144,56 +144,66 @@ def fetch_moment(
     files: FileSink,
     overwrite: bool = False,
     known: Sequence[Snapshot] = (),
-    history: KeptHistory = AS_KEPT,
+    history: HistoryRetention = DEFAULT_HISTORY,
     with_digest: bool = False,
-) -> BuiltMoment:
+) -> RestorePointFile:
     """Write the database of a restore point to `destination` (mode 0600), ready for `etcdutl snapshot restore`.
 
     The result is checked against the hashes of the `known` snapshots whose revisions it contains. Errors from
     `fetch_snapshot` and `ChangesBehind` propagate, and leave no partial file.
     """
-    manifest = moment.snapshot.manifest
+    manifest = restore_point.snapshot.manifest
     context = archive.context
     with (
-        whole_file(files, destination, overwrite=overwrite, expected_bytes=room_for(moment)) as part,
-        _reading(ChangesBehind(moment, archive, decoder), part.path.parent, with_digest=with_digest) as pending,
+        atomic_file(
+            files, destination, overwrite=overwrite, expected_bytes=estimate_database_bytes(restore_point)
+        ) as part,
+        _read_in_background(
+            ChangeReplay(restore_point, archive, decoder), part.path.parent, with_digest=with_digest
+        ) as pending,
     ):
-        is_examined = bool(moment.segments)
-        read_plain(archive, manifest, part.write, decoder=decoder, what="fetching", is_examined=is_examined)
-        built = _put_behind(moment, part.path, pending, context, known=known, history=history, written=part.flush_ahead)
+        is_examined = bool(restore_point.segments)
+        read_plain(archive, manifest, part.write, decoder=decoder, phase_name="fetching", skip_plain_digest=is_examined)
+        built = _apply_changes(
+            restore_point, part.path, pending, context, known=known, history=history, on_written=part.flush_ahead
+        )
     return replace(built, path=destination)
 
 
-def put_behind(
-    restore_point: Moment,
+def apply_changes(
+    restore_point: RestorePoint,
     plain: Path,
     *,
-    ports: ApplyChangesDependencies,
+    dependencies: ApplyChangesDependencies,
     known: Sequence[Snapshot] = (),
-    history: KeptHistory = AS_KEPT,
-) -> BuiltMoment:
+    history: HistoryRetention = DEFAULT_HISTORY,
+) -> RestorePointFile:
     """Apply a restore point's changes in place to `plain`, an unencrypted copy of its base snapshot."""
-    with _reading(ChangesBehind(restore_point, ports.archive, ports.decoder), plain.parent) as pending:
-        return _put_behind(restore_point, plain, pending, ports.context, known=known, history=history)
+    with _read_in_background(
+        ChangeReplay(restore_point, dependencies.archive, dependencies.decoder), plain.parent
+    ) as pending:
+        return _apply_changes(restore_point, plain, pending, dependencies.context, known=known, history=history)
 
 
 @dataclass(frozen=True, slots=True)
-class _Gathered:
+class _PendingChanges:
     """Changes that a background thread is reading into `records`.
 
     `done` raises any error from that thread. `release_files` deletes the temporary files in the background, which takes
     about half a second per million changes.
     """
 
-    changes: ChangesBehind
+    changes: ChangeReplay
     records: NewRecords
     times: list[tuple[int, datetime]]
     done: Future[None]
-    let_go: Callable[[], object]
+    release_files: Callable[[], object]
 
 
 @contextmanager
-def _reading(changes: ChangesBehind, directory: Path, *, with_digest: bool = False) -> Iterator[_Gathered]:
+def _read_in_background(
+    changes: ChangeReplay, directory: Path, *, with_digest: bool = False
+) -> Iterator[_PendingChanges]:
     times: list[tuple[int, datetime]] = []
 
     def gather() -> None:
@@ -205,9 +215,11 @@ def _reading(changes: ChangesBehind, directory: Path, *, with_digest: bool = Fal
     try:
         with NewRecords(directory, with_digest=with_digest) as records, ThreadPoolExecutor(1, "moment") as thread:
             try:
-                yield _Gathered(changes, records, times, thread.submit(gather), lambda: thread.submit(records.forget))
+                yield _PendingChanges(
+                    changes, records, times, thread.submit(gather), lambda: thread.submit(records.close)
+                )
             finally:
-                changes.give_up()
+                changes.stop()
     except OSError as error:
         message = f"cannot write the changes to disk: {error.strerror or error}"
         if error.errno in (errno.ENOSPC, errno.EDQUOT, errno.EFBIG):
@@ -220,16 +232,16 @@ def _reading(changes: ChangesBehind, directory: Path, *, with_digest: bool = Fal
         ) from error
 
 
-def _put_behind(
-    restore_point: Moment,
+def _apply_changes(
+    restore_point: RestorePoint,
     plain: Path,
-    pending: _Gathered,
+    pending: _PendingChanges,
     context: Context,
     *,
     known: Sequence[Snapshot],
-    history: KeptHistory,
-    written: Callable[[], object] = lambda: None,
-) -> BuiltMoment:
+    history: HistoryRetention,
+    on_written: Callable[[], object] = lambda: None,
+) -> RestorePointFile:
     """Apply the changes, verify the result and append the checksum.
 
     `on_written` is called when everything except the checksum has been written.
@@ -239,18 +251,18 @@ def _put_behind(
     stop = context.raise_if_cancelled
     with context.phase("applying changes"):
         pending.done.result()
-        cut_behind_pages(plain)
+        truncate_after_pages(plain)
         is_laid_out = threading.Event()
         is_written = threading.Event()
-        with _hashing(plain, is_laid_out, is_written, stop) as hashed:
+        with _hash_in_background(plain, is_laid_out, is_written, stop) as hashed:
             if len(records):
                 _extend(plain, pending, history, laid_out=is_laid_out.set, stop=stop)
-                pending.let_go()
+                pending.release_files()
             is_laid_out.set()
             is_written.set()
-            written()
+            on_written()
             if restore_point.segments:
-                _prove(plain, restore_point, changes.revision, known, stop)
+                _verify_database(plain, restore_point, changes.revision, known, stop)
             sha256 = hashed.result()
         with plain.open("ab") as file:
             file.write(trailer := sha256.digest())
@@ -258,52 +270,54 @@ def _put_behind(
     changes_digest = None if records.digest is None else Digest.of_sha256(records.digest)
     size_bytes = plain.stat().st_size
     digest = Digest.of_sha256(sha256.digest())
-    return BuiltMoment(plain, changes.revision, changes.at, len(records), size_bytes, digest, changes_digest)
+    return RestorePointFile(plain, changes.revision, changes.at, len(records), size_bytes, digest, changes_digest)
 
 
 def _extend(
     plain: Path,
-    pending: _Gathered,
-    history: KeptHistory,
+    pending: _PendingChanges,
+    history: HistoryRetention,
     *,
     laid_out: Callable[[], object],
     stop: Callable[[], object],
 ) -> None:
     """Append the new records to the database, and update its lease and compaction metadata."""
     records = pending.records
-    with opened(plain) as source:
+    with open_source(plain) as source:
         old = OldRecords(source, records.hasher, stop=stop)
-        dropped = _left_out(old, records.rows, pending, history)
-        buckets = {b"lease": _leases(old, records.rows, pending.changes.leases)}
+        dropped = _compacted_records(old, records.rows, pending, history)
+        buckets = {b"lease": _lease_bucket(old, records.rows, pending.changes.leases)}
         if dropped is not None:
-            buckets[b"meta"] = old.bucket(b"meta") | {b"scheduledCompactRev": place_of(dropped.compact_revision)}
-        extend_database(plain, records, buckets=buckets, left_out=dropped, laid_out=laid_out, stop=stop)
+            buckets[b"meta"] = old.bucket(b"meta") | {b"scheduledCompactRev": revision_key(dropped.compact_revision)}
+        extend_database(plain, records, buckets=buckets, compaction=dropped, on_layout_done=laid_out, stop=stop)
 
 
-def _left_out(old: OldRecords, new: Rows, pending: _Gathered, history: KeptHistory) -> LeftOut | None:
+def _compacted_records(
+    old: OldRecords, new: RecordRows, pending: _PendingChanges, history: HistoryRetention
+) -> CompactionPlan | None:
     """Return the records that the cluster would have compacted by the restore point, or None to keep them all."""
     finished = int.from_bytes(old.bucket(b"meta").get(b"finishedCompactRev", b"")[:8])
     kept_since = pending.changes.at - history.duration
     old_change_count = next((index for index, at in pending.times if at > kept_since), 0)
-    if not finished or not old_change_count or int(new.end[old_change_count - 1]) < history.least_bytes:
+    if not finished or not old_change_count or int(new.end[old_change_count - 1]) < history.min_compacted_bytes:
         return None
-    return left_out(old, new, up_to=int(new.main[old_change_count - 1]), finished=finished)
+    return plan_compaction(old, new, up_to=int(new.main[old_change_count - 1]), finished=finished)
 
 
-def _leases(old: OldRecords, new: Rows, granted: Mapping[int, int]) -> dict[bytes, bytes]:
+def _lease_bucket(old: OldRecords, new: RecordRows, granted: Mapping[int, int]) -> dict[bytes, bytes]:
     """Return the contents of the `lease` bucket: a leasepb.Lease (ID and TTL) for each lease in use."""
     stored_leases = old.bucket(b"lease")
-    stored_ids = {signed(int.from_bytes(name)) for name in stored_leases}
+    stored_ids = {to_int64(int.from_bytes(name)) for name in stored_leases}
     rows = {}
     for lease in leases_in_use(old, new, known=stored_ids | granted.keys()):
         name = (lease & 0xFFFF_FFFF_FFFF_FFFF).to_bytes(8)
-        seconds = granted.get(lease, _UNKNOWN) or _SOON
-        rows[name] = stored_leases.get(name) or encoded_field(1, lease) + encoded_field(2, seconds)
+        seconds = granted.get(lease, _UNKNOWN_LEASE_TTL_SECONDS) or _EXPIRED_LEASE_TTL_SECONDS
+        rows[name] = stored_leases.get(name) or encode_field(1, lease) + encode_field(2, seconds)
     return rows
 
 
-def _prove(
-    plain: Path, restore_point: Moment, revision: int, known: Sequence[Snapshot], stop: Callable[[], object]
+def _verify_database(
+    plain: Path, restore_point: RestorePoint, revision: int, known: Sequence[Snapshot], stop: Callable[[], object]
 ) -> None:
     """Raise SnapshotDamaged unless the database is intact and matches the known snapshots of the same history."""
     known_up_to = revision_of(restore_point.snapshot)  # these records were checked when the snapshot was verified
@@ -311,14 +325,16 @@ def _prove(
     examination = boltdb.examine(
         plain, live_keys=False, status_hash=False, values_behind=known_up_to, workers=1, stop=stop
     )
-    problem = next((f"{finding.where}: {finding.detail}" for finding in examination.findings if finding.is_error), "")
+    problem = next(
+        (f"{finding.location}: {finding.detail}" for finding in examination.findings if finding.is_error), ""
+    )
     if examination.status is not None and examination.status.current_revision != revision:
         problem = problem or f"the database ends at revision {examination.status.current_revision}, expected {revision}"
     for snapshot in known:
         expected = snapshot.manifest.database.hash_kv
         if problem or snapshot.is_damaged or expected is None or not known_up_to < expected.revision <= revision:
             continue
-        if not is_one_history(restore_point.snapshot, snapshot):
+        if not share_history(restore_point.snapshot, snapshot):
             continue
         with suppress(RevisionUnavailable):  # this file may be compacted further than that snapshot
             hashed = boltdb.hash_kv(
@@ -340,7 +356,7 @@ def _prove(
 
 
 @contextmanager
-def _hashing(
+def _hash_in_background(
     path: Path, is_laid_out: threading.Event, is_written: threading.Event, stop: Callable[[], object]
 ) -> Iterator[Future[Hash]]:
     """Compute a file's SHA-256 in a background thread while the file is being extended.
@@ -356,10 +372,10 @@ def _hashing(
         for is_ready in (is_laid_out, is_written):
             is_ready.wait()
             end = old_bytes if is_ready is is_laid_out else path.stat().st_size
-            with opened(path) as source:
-                for offset in range(start, 0 if is_aborted.is_set() else end, _HASHED_AT_ONCE):
+            with open_source(path) as source:
+                for offset in range(start, 0 if is_aborted.is_set() else end, _HASH_BLOCK_BYTES):
                     stop()
-                    sha256.update(source.view[offset : min(offset + _HASHED_AT_ONCE, end)])
+                    sha256.update(source.view[offset : min(offset + _HASH_BLOCK_BYTES, end)])
             start = end
         return sha256
 
@@ -375,53 +391,61 @@ def _hashing(
 
 
 @contextmanager
-def open_moment(
-    restore_point: Moment,
+def open_restore_point(
+    restore_point: RestorePoint,
     *,
-    ports: RestorePointDependencies,
+    dependencies: RestorePointDependencies,
     known: Sequence[Snapshot] = (),
-    history: KeptHistory = AS_KEPT,
-) -> Iterator[BuiltMoment]:
+    history: HistoryRetention = DEFAULT_HISTORY,
+) -> Iterator[RestorePointFile]:
     """Yield a temporary, unencrypted database for a restore point.
 
     See `fetch_restore_point` for the arguments and errors.
     """
     snapshot = restore_point.snapshot
     manifest = restore_point.snapshot.manifest
-    with ports.scratch.create(expected_bytes=room_for(restore_point)) as plain:
-        read_plain(ports.archive, manifest, plain.append, decoder=ports.decoder, what=f"reading {snapshot.id}")
+    with dependencies.scratch.create(expected_bytes=estimate_database_bytes(restore_point)) as plain:
+        read_plain(
+            dependencies.archive,
+            manifest,
+            plain.append,
+            decoder=dependencies.decoder,
+            phase_name=f"reading {snapshot.id}",
+        )
         if restore_point.segments:
-            yield put_behind(restore_point, plain.path, ports=ports, known=known, history=history)
+            yield apply_changes(restore_point, plain.path, dependencies=dependencies, known=known, history=history)
         else:
             size_bytes = manifest.database.size_bytes
             digest = manifest.plain_digest
-            yield BuiltMoment(plain.path, revision_of(snapshot), snapshot.taken_at, 0, size_bytes, digest)
+            yield RestorePointFile(plain.path, revision_of(snapshot), snapshot.taken_at, 0, size_bytes, digest)
 
 
 @dataclass(frozen=True, slots=True)
-class ProvenChanges:
+class ChangeLogVerification:
     """The result of checking that the change log reproduces a snapshot from an earlier base snapshot.
 
     A failure indicates a problem in the change log, not in either snapshot.
     """
 
-    result: ProofResult
+    result: VerificationResult
     detail: str
-    behind: str
+    base_snapshot_id: str
     changes: int = 0
 
 
-def changes_before(snapshot: Snapshot, catalogue: Catalogue, log: ChangeLog) -> Moment | None:
+def restore_point_for(snapshot: Snapshot, catalog: Catalog, log: ChangeLog) -> RestorePoint | None:
     """Return a restore point that rebuilds `snapshot` from an earlier one, or None if the change log cannot do so."""
-    known = catalogue.snapshots
+    known = catalog.snapshots
     older = [other for other in known if other.order < snapshot.order and revision_of(other) < revision_of(snapshot)]
     if snapshot.manifest.database.hash_kv is None or not older:
         return None
-    restore_point = log.believing(known).at_revision(revision_of(snapshot), older)
-    return restore_point if restore_point is not None and is_one_history(restore_point.snapshot, snapshot) else None
+    restore_point = log.without_mismatches(known).at_revision(revision_of(snapshot), older)
+    return restore_point if restore_point is not None and share_history(restore_point.snapshot, snapshot) else None
 
 
-def prove_changes(snapshot: Snapshot, restore_point: Moment, *, ports: RestorePointDependencies) -> ProvenChanges:
+def verify_changes(
+    snapshot: Snapshot, restore_point: RestorePoint, *, dependencies: RestorePointDependencies
+) -> ChangeLogVerification:
     """Build the restore point returned by `restore_point_for`, and compare its HashKV with the snapshot's.
 
     Raises LocalStorageFull, ConfigError or Cancelled. Other failures are reported in the result.
@@ -430,21 +454,23 @@ def prove_changes(snapshot: Snapshot, restore_point: Moment, *, ports: RestorePo
     expected = snapshot.manifest.database.hash_kv
     if expected is None:
         raise AssertionError("changes_before requires a snapshot with a HashKV")
-    stop = ports.context.raise_if_cancelled
+    stop = dependencies.context.raise_if_cancelled
     try:
-        with open_moment(restore_point, ports=ports, history=WHOLE_HISTORY) as built:
+        with open_restore_point(restore_point, dependencies=dependencies, history=FULL_HISTORY) as built:
             actual = boltdb.hash_kv(
                 built.path, revision=expected.revision, compact_revision=expected.compact_revision, stop=stop
             )
     except (SnapshotDamaged, SnapshotNotVouched, ManifestInvalid) as error:
-        return ProvenChanges(ProofResult.FAILED, str(error), base_id)
+        return ChangeLogVerification(VerificationResult.FAILED, str(error), base_id)
     except (RevisionUnavailable, IdentityMissing, DecryptionFailed, UnsupportedFormat, StoreError) as error:
-        return ProvenChanges(ProofResult.INCONCLUSIVE, str(error), base_id)
-    action = f"applying {count(built.changes, 'change')} to snapshot {base_id}"
+        return ChangeLogVerification(VerificationResult.INCONCLUSIVE, str(error), base_id)
+    action = f"applying {format_count(built.changes, 'change')} to snapshot {base_id}"
     if actual.hash != expected.hash:
         detail = (
             f"{action} produces HashKV {actual.hash} at revision {expected.revision}, but this snapshot has "
             f"{expected.hash}"
         )
-        return ProvenChanges(ProofResult.FAILED, detail, base_id, built.changes)
-    return ProvenChanges(ProofResult.PASSED, f"{action} reproduces the HashKV of this snapshot", base_id, built.changes)
+        return ChangeLogVerification(VerificationResult.FAILED, detail, base_id, built.changes)
+    return ChangeLogVerification(
+        VerificationResult.PASSED, f"{action} reproduces the HashKV of this snapshot", base_id, built.changes
+    )

@@ -23,18 +23,18 @@ from typing import TYPE_CHECKING
 
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.protobuf import Malformed
-from etcd_dr.domain.snapshots.manifest import ComparedChanges, LateTime
+from etcd_dr.domain.protobuf import MalformedProtobuf
+from etcd_dr.domain.snapshots.manifest import ComparedChanges, LatePeriod
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 if TYPE_CHECKING:  # Defer loading numpy until the first change arrives.
-    from etcd_dr.domain.changes.comparison import Block
+    from etcd_dr.domain.changes.comparison import FingerprintBlock
 
-MOST_CHANGES = 20_000_000
+MAX_CHANGES = 20_000_000
 """The digest limit (480 MB on disk). It covers 10,000 changes per second for half an hour, or 1,000 for five hours."""
-IN_MEMORY = 1 << 18
+MAX_CHANGES_IN_MEMORY = 1 << 18
 """The number of digests (6 MB) at which they are moved from memory to disk."""
-_MOST_LATE = 50
+_MAX_UPLOAD_DELAYS = 50
 """The number of upload delays to keep. A persistently slow store already triggers other alerts."""
 
 
@@ -50,60 +50,60 @@ class ChangeDigests:
         directory: Path | None = None,
         *,
         late_after: timedelta = timedelta(seconds=30),
-        most_changes: int = MOST_CHANGES,
-        in_memory: int = IN_MEMORY,
+        max_changes: int = MAX_CHANGES,
+        max_in_memory: int = MAX_CHANGES_IN_MEMORY,
     ) -> None:
         self._directory = directory
-        self._most = most_changes
-        self._most_in_memory = in_memory
+        self._max_changes = max_changes
+        self._max_in_memory = max_in_memory
         self._mutex = Lock()
-        self._stretch: SnapshotId | None = None
+        self._base_snapshot_id: SnapshotId | None = None
         self._after = self._last = 0
-        self._on_disk: list[Block] = []
-        self._in_memory: list[Block] = []
-        self._wrong_at: Snapshot | None = None
+        self._on_disk: list[FingerprintBlock] = []
+        self._in_memory: list[FingerprintBlock] = []
+        self._mismatched_snapshot: Snapshot | None = None
         self._late_after = late_after
-        self._late: list[LateTime] = []
+        self._upload_delays: list[LatePeriod] = []
 
     @property
-    def begin_anew_behind(self) -> Snapshot | None:
+    def mismatched_snapshot(self) -> Snapshot | None:
         """The snapshot that contradicted the change log, or None if there was no mismatch since the last `reset`.
 
         After a mismatch, the caller must start a new recording from this snapshot.
         """
-        return self._wrong_at
+        return self._mismatched_snapshot
 
-    def begin(self, stretch: SnapshotId | None, *, after: int) -> None:
+    def reset(self, base_snapshot_id: SnapshotId | None, *, after: int) -> None:
         """Discard all digests, and expect consecutive changes that follow revision `after`.
 
         Pass None if the recording's base snapshot is not known yet. Nothing is compared in that state.
         """
         with self._mutex:
-            self._stretch = stretch
-            self._wrong_at = None
-            self._forget_all(after)
+            self._base_snapshot_id = base_snapshot_id
+            self._mismatched_snapshot = None
+            self._discard_all(after)
 
-    def take_in(self, payload: bytes, first_revision: int) -> None:
+    def add_payload(self, payload: bytes, first_revision: int) -> None:
         """Add the digests of an unencrypted segment payload (see `domain/changes/payload.py`).
 
         A revision gap or a malformed payload discards all earlier digests.
         """
-        from etcd_dr.domain.changes.comparison import Block  # noqa: PLC0415 - Loads numpy.
+        from etcd_dr.domain.changes.comparison import FingerprintBlock  # noqa: PLC0415 - Loads numpy.
 
         try:
-            block = Block.of(payload, first_revision)
-        except Malformed:
+            block = FingerprintBlock.of(payload, first_revision)
+        except MalformedProtobuf:
             block = None
         with self._mutex:
             if block is None or first_revision != self._last + 1:
-                self._forget_all(first_revision - 1 if block is not None else self._last)
+                self._discard_all(first_revision - 1 if block is not None else self._last)
             if block is not None and len(block):
                 self._last = block.last
                 self._in_memory.append(block)
-                if sum(map(len, self._in_memory)) >= self._most_in_memory:
-                    self._put_on_disk()
+                if sum(map(len, self._in_memory)) >= self._max_in_memory:
+                    self._spill_to_disk()
 
-    def stored(self, after: datetime, *, at: datetime) -> None:
+    def record_upload(self, after: datetime, *, at: datetime) -> None:
         """Record an upload delay if it exceeds `late_after`.
 
         `after` is the time up to which the store was complete before the upload, and `at` is the time of the upload.
@@ -111,35 +111,35 @@ class ChangeDigests:
         if at - after <= self._late_after:
             return
         with self._mutex:
-            if self._late and after < self._late[-1].until:
-                last = self._late[-1]
+            if self._upload_delays and after < self._upload_delays[-1].until:
+                last = self._upload_delays[-1]
                 after = last.until
                 if at - after <= self._late_after:  # A backlog takes several uploads, which count as one delay.
-                    self._late[-1] = LateTime(since=last.since, until=max(at, after))
+                    self._upload_delays[-1] = LatePeriod(since=last.since, until=max(at, after))
                     return
-            self._late = [*self._late, LateTime(since=after, until=at)][-_MOST_LATE:]
+            self._upload_delays = [*self._upload_delays, LatePeriod(since=after, until=at)][-_MAX_UPLOAD_DELAYS:]
 
     def compare(
-        self, plain: Path, status: DatabaseStatus, *, stop: Callable[[], object] | None = None
+        self, path: Path, status: DatabaseStatus, *, stop: Callable[[], object] | None = None
     ) -> ComparedChanges | None:
         """Compare the digests with an intact snapshot file. Return None if they have no revisions in common.
 
         Raises SnapshotDamaged or FileUnreadable if the file cannot be read. Exceptions from `stop` propagate.
         """
         with self._mutex:
-            base_snapshot_id = self._stretch
+            base_snapshot_id = self._base_snapshot_id
             after = self._after
             blocks = [*self._on_disk, *self._in_memory]
             up_to = min(self._last, status.current_revision)
-            late = tuple(self._late)
+            late = tuple(self._upload_delays)
         if base_snapshot_id is None or up_to < after or (up_to == after < status.current_revision):
             return None
-        from etcd_dr.boltdb.queries import later_records  # noqa: PLC0415 - Loads numpy.
+        from etcd_dr.boltdb.queries import iter_record_hashes  # noqa: PLC0415 - Loads numpy.
         from etcd_dr.domain.changes.comparison import compare  # noqa: PLC0415
 
         compared = compare(
             blocks,
-            later_records(plain, after=after, up_to=up_to, stop=stop),
+            iter_record_hashes(path, after=after, up_to=up_to, stop=stop),
             after=after,
             up_to=up_to,
             compact_revision=status.compact_revision,
@@ -154,49 +154,49 @@ class ChangeDigests:
             late=late,
         )
 
-    def settle(self, snapshot: Snapshot) -> None:
+    def on_snapshot_committed(self, snapshot: Snapshot) -> None:
         """Discard the digests that matched a committed snapshot, or mark the recording as invalid after a mismatch."""
         compared = snapshot.summary.changes
         with self._mutex:
             if compared is None:
                 return
-            self._late = [delay for delay in self._late if delay not in compared.late]
-            if compared.stretch != str(self._stretch):
+            self._upload_delays = [delay for delay in self._upload_delays if delay not in compared.late]
+            if compared.stretch != str(self._base_snapshot_id):
                 return
             if not compared.agrees:
-                self._wrong_at = snapshot
-                self._forget_all(self._last)
+                self._mismatched_snapshot = snapshot
+                self._discard_all(self._last)
             elif compared.up_to is not None and snapshot.summary.compact_revision <= compared.up_to:
                 # If the snapshot was compacted beyond this revision, the digests are kept for a later comparison.
-                self._forget_up_to(compared.up_to)
+                self._discard_up_to(compared.up_to)
 
-    def _forget_all(self, after: int) -> None:
+    def _discard_all(self, after: int) -> None:
         self._after = self._last = after
         self._on_disk = []
         self._in_memory = []
 
-    def _forget_up_to(self, revision: int) -> None:
+    def _discard_up_to(self, revision: int) -> None:
         self._after = max(self._after, revision)
         self._on_disk = [block for block in self._on_disk if block.last > revision]
         self._in_memory = [block for block in self._in_memory if block.last > revision]
 
-    def _put_on_disk(self) -> None:
+    def _spill_to_disk(self) -> None:
         """Move the in-memory digests to a memory-mapped file, so that the OS can reclaim the memory.
 
         If the disk is full, the digests are discarded, which skips the comparison but does not interrupt recording.
         """
-        from etcd_dr.domain.changes.comparison import joined  # noqa: PLC0415 - Loads numpy.
+        from etcd_dr.domain.changes.comparison import merge_blocks  # noqa: PLC0415 - Loads numpy.
 
-        block = joined(self._in_memory)
+        block = merge_blocks(self._in_memory)
         try:
             with TemporaryFile(dir=self._directory) as file:
                 file.write(block.rows.data)
                 file.flush()
                 mapped = mmap.mmap(file.fileno(), block.rows.nbytes, prot=mmap.PROT_READ)
         except OSError:
-            self._forget_all(self._last)
+            self._discard_all(self._last)
             return
         self._on_disk.append(block.mapped(mapped))
         self._in_memory = []
-        while sum(map(len, self._on_disk)) > self._most:
-            self._forget_up_to(self._on_disk[0].last)
+        while sum(map(len, self._on_disk)) > self._max_changes:
+            self._discard_up_to(self._on_disk[0].last)

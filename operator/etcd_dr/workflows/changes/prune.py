@@ -7,12 +7,12 @@ from dataclasses import dataclass, replace
 from itertools import chain
 
 from etcd_dr.domain.changes.change_log import Segment
-from etcd_dr.domain.changes.retention import SegmentRemoval, covered_segments
+from etcd_dr.domain.changes.retention import SegmentRemoval, redundant_segments
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.errors import ObjectLocked, StoreError, StoreUnreachable
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.changes.read import UNUSABLE, read_stored_segment
+from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, read_stored_segment
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,11 +27,11 @@ class PrunedChanges:
         return sum(removal.size_bytes for removal in self.removed)
 
 
-def doubtful_names(catalogue: Catalogue) -> Collection[str]:
+def uncertain_snapshot_names(catalog: Catalog) -> Collection[str]:
     """Return the names of unreadable, uncommitted, hidden and unsigned snapshots. The change log may depend on them."""
-    unreadable = {entry.name for entry in catalogue.unreadable} | {entry.name for entry in catalogue.uncommitted}
-    hidden = {snapshot.snapshot_id for snapshot in catalogue.hidden}
-    return unreadable | hidden | {snapshot.summary.id for snapshot in catalogue.unsigned}
+    unreadable = {entry.name for entry in catalog.unreadable} | {entry.name for entry in catalog.uncommitted}
+    hidden = {snapshot.snapshot_id for snapshot in catalog.hidden}
+    return unreadable | hidden | {snapshot.summary.id for snapshot in catalog.unsigned}
 
 
 def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: Sequence[Segment]) -> PrunedChanges:
@@ -50,14 +50,14 @@ def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: S
     failure = None
     # Iterate lazily. The generator detects locks by checking whether its previous removal took effect.
     for removal in chain(
-        planned, _sound_copies(archive, [segment for segment in listed if segment not in planned_segments])
+        planned, _redundant_segments(archive, [segment for segment in listed if segment not in planned_segments])
     ):
         deleted, failure = _remove(archive, removal)
         if deleted:
             removed.append(replace(removal, segments=deleted))
             archive.emit(
                 "changes.pruned",
-                stretch=str(removal.stretch),
+                stretch=str(removal.recording_id),
                 segments=len(deleted),
                 bytes=removed[-1].size_bytes,
                 reason=removal.reason,
@@ -67,26 +67,26 @@ def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: S
     return PrunedChanges(tuple(removed), failure)
 
 
-def _sound_copies(archive: Archive, listed: Sequence[Segment]) -> Iterator[SegmentRemoval]:
+def _redundant_segments(archive: Archive, listed: Sequence[Segment]) -> Iterator[SegmentRemoval]:
     """Yield a removal for each set of segments that a merged segment covers.
 
     The merged segment's signature and checksum are verified first, which needs no decryption key. If the first segment
     of a removal still exists afterward, it is assumed to be locked, and the rest of that recording is skipped.
     """
     covered: dict[Segment, list[Segment]] = {}
-    for segment, merged in covered_segments(listed):
+    for segment, merged in redundant_segments(listed):
         covered.setdefault(merged, []).append(segment)
     locked: set[SnapshotId] = set()
     for merged, segments in covered.items():
-        if merged.stretch in locked:
+        if merged.recording_id in locked:
             continue
         try:
             read_stored_segment(archive, merged)
-        except UNUSABLE:
+        except UNUSABLE_SEGMENT_ERRORS:
             continue
-        yield SegmentRemoval(merged.stretch, tuple(segments), "merged into a larger segment")
+        yield SegmentRemoval(merged.recording_id, tuple(segments), "merged into a larger segment")
         if archive.size_of(segments[0].key(archive.layout)) is not None:
-            locked.add(merged.stretch)
+            locked.add(merged.recording_id)
 
 
 def _remove(archive: Archive, removal: SegmentRemoval) -> tuple[tuple[Segment, ...], StoreError | None]:

@@ -24,8 +24,8 @@ from etcd_dr.domain.changes.change_log import (
     SegmentName,
     SegmentRecord,
 )
-from etcd_dr.domain.changes.retention import covered_segments
-from etcd_dr.domain.clock_skew import COMPARE_CLOCKS, IN_STEP, ahead_words, is_ahead
+from etcd_dr.domain.changes.retention import redundant_segments
+from etcd_dr.domain.clock_skew import CHECK_CLOCKS_HINT, MAX_SYNCED_CLOCK_SKEW, describe_future_time, is_in_future
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.signatures import SignedRecord
@@ -42,16 +42,16 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.object_store import StoreEntry
-from etcd_dr.ports.signatures import JudgedObject
-from etcd_dr.workflows.archive import Archive, ParallelReader, ReadRecord, read_beginning
+from etcd_dr.ports.signatures import CachedSignatureCheck
+from etcd_dr.workflows.archive import Archive, LoadedRecord, ParallelReader, read_object_start
 
-MOST_SEGMENTS = 300_000
+MAX_SEGMENTS = 300_000
 """The listing limit, enough for five weeks of ten-second segments without deletions. Each takes 1 KB of memory."""
-UNUSABLE = (SnapshotDamaged, SnapshotNotVouched, ManifestInvalid, ObjectMissing)
+UNUSABLE_SEGMENT_ERRORS = (SnapshotDamaged, SnapshotNotVouched, ManifestInvalid, ObjectMissing)
 """Errors that affect a single segment. Callers can fall back to other segments with the same revisions."""
-_AT_ONCE = 16
-_MOST_REMEMBERED = 50_000
-_UNREAD = JudgedObject(0, datetime.min.replace(tzinfo=UTC), is_signed=False)
+_SAMPLE_SIZE = 16
+_MAX_CACHED_CHECKS = 50_000
+_UNREADABLE = CachedSignatureCheck(0, datetime.min.replace(tzinfo=UTC), is_signed=False)
 
 
 def read_change_log(archive: Archive) -> ChangeLog:
@@ -59,7 +59,7 @@ def read_change_log(archive: Archive) -> ChangeLog:
     return ChangeLog.of(list_changes(archive))
 
 
-def read_log_to_go_on(archive: Archive) -> ChangeLog:
+def read_resumable_log(archive: Archive) -> ChangeLog:
     """Return the change log without the spans that end in the future.
 
     Timestamps never decrease within a recording. Resuming such a span would give all new changes the same future
@@ -70,13 +70,13 @@ def read_log_to_go_on(archive: Archive) -> ChangeLog:
     """
     log = read_change_log(archive)
     now = archive.context.clock.now()
-    future_spans = [span for span in log.spans if is_ahead(span.until, now=now, skew=IN_STEP)]
+    future_spans = [span for span in log.spans if is_in_future(span.until, now=now, skew=MAX_SYNCED_CLOCK_SKEW)]
     resumable = ChangeLog(tuple(span for span in log.spans if span not in future_spans))
     if future_spans and (resumable.newest is None or resumable.newest.last < max(span.last for span in future_spans)):
         raise SnapshotDamaged(
-            f"the change log ends at {ahead_words(future_spans[-1].until, now=now)}",
-            subject=archive.store.url(archive.layout.stretch(future_spans[-1].stretch)),
-            next_step=hint("Recording restarts from a new snapshot.", COMPARE_CLOCKS),
+            f"the change log ends at {describe_future_time(future_spans[-1].until, now=now)}",
+            subject=archive.store.url(archive.layout.recording(future_spans[-1].recording_id)),
+            next_step=hint("Recording restarts from a new snapshot.", CHECK_CLOCKS_HINT),
         )
     return resumable
 
@@ -88,12 +88,12 @@ def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -
     """
     store = archive.store
     layout = archive.layout
-    folder = layout.changes if base_snapshot_id is None else layout.stretch(base_snapshot_id)
+    folder = layout.changes if base_snapshot_id is None else layout.recording(base_snapshot_id)
     listed = list[tuple[StoreEntry, Segment]]()
     for number, entry in enumerate(store.list(folder)):
-        if number == MOST_SEGMENTS:
+        if number == MAX_SEGMENTS:
             raise StoreError(
-                f"the change log has too many objects (more than {MOST_SEGMENTS}), so pruning may not be working",
+                f"the change log has too many objects (more than {MAX_SEGMENTS}), so pruning may not be working",
                 subject=store.url(folder),
                 next_step="If etcd-dr has no permission to delete objects there, add a lifecycle rule for this "
                 "prefix only. "
@@ -108,12 +108,12 @@ def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -
             continue
         if segment.name.until.year < MAXYEAR:  # Avoid an overflow when a second is added to the time.
             listed.append((entry, segment))
-    if not store.signatures.are_asked_for or not listed:
+    if not store.signatures.are_required or not listed:
         return [segment for _, segment in listed]
-    return _Judge(archive, listed).believed()
+    return _ListingVerifier(archive, listed).trusted_segments()
 
 
-class _Judge:
+class _ListingVerifier:
     """Filters segments without a trusted signature out of a listing, using as few reads as possible.
 
     A segment needs no read if another trusted segment covers its revisions, or if a signed header lists it in
@@ -128,81 +128,83 @@ class _Judge:
         self._archive = archive
         self._listed = listed
         self._entries = {segment: entry for entry, segment in listed}
-        self._known = archive.store.signatures.judged
-        self._has_looked_before = bool(self._known)
-        self._records = ParallelReader(archive.store)
-        self._left = set(self._entries)
-        self._good: set[Segment] = set()
-        self._named: set[str] = set()
-        self._refusals: list[StoreError] = []
+        self._cache = archive.store.signatures.check_cache
+        self._had_cached_results = bool(self._cache)
+        self._reader = ParallelReader(archive.store)
+        self._remaining = set(self._entries)
+        self._accepted: set[Segment] = set()
+        self._attested_keys: set[str] = set()
+        self._read_errors: list[StoreError] = []
 
-    def believed(self) -> list[Segment]:
+    def trusted_segments(self) -> list[Segment]:
         """Return the trusted segments in listing order. Raises StoreError if the store cannot be read."""
-        sample_size = _AT_ONCE
-        while unverified := self._unsure():
+        sample_size = _SAMPLE_SIZE
+        while unverified := self._unverified_segments():
             stride = (len(unverified) + sample_size - 1) // sample_size
-            self._judge(unverified[::stride])
+            self._verify(unverified[::stride])
             sample_size *= 2
-        if self._has_looked_before:
-            attested_only = [segment for segment in self._left - self._good if self._url(segment) not in self._known]
-            self._judge(sorted(attested_only, key=_newest_first)[:_AT_ONCE])
-        if self._refusals and not self._good:
-            raise self._refusals[0]  # Do not report an unreadable log as empty.
-        return [segment for _, segment in self._listed if segment in self._left]
+        if self._had_cached_results:
+            attested_only = [
+                segment for segment in self._remaining - self._accepted if self._url(segment) not in self._cache
+            ]
+            self._verify(sorted(attested_only, key=_newest_first)[:_SAMPLE_SIZE])
+        if self._read_errors and not self._accepted:
+            raise self._read_errors[0]  # Do not report an unreadable log as empty.
+        return [segment for _, segment in self._listed if segment in self._remaining]
 
-    def _unsure(self) -> list[Segment]:
+    def _unverified_segments(self) -> list[Segment]:
         """Return the non-redundant segments that still need a signature check, newest first."""
-        redundant = {covered for covered, _ in covered_segments(self._left)}
+        redundant = {covered for covered, _ in redundant_segments(self._remaining)}
         unverified = []
-        for segment in self._left - redundant - self._good:
+        for segment in self._remaining - redundant - self._accepted:
             entry = self._entries[segment]
-            cached = self._known.get(self._url(segment))
-            is_attested = entry.key in self._named
-            if not is_attested or (cached is not None and not cached.is_still(entry.size_bytes, entry.modified_at)):
+            cached = self._cache.get(self._url(segment))
+            is_attested = entry.key in self._attested_keys
+            if not is_attested or (cached is not None and not cached.matches(entry.size_bytes, entry.modified_at)):
                 unverified.append(segment)
         return sorted(unverified, key=_newest_first)
 
     def _url(self, segment: Segment) -> str:
         return self._archive.store.url(self._entries[segment].key)
 
-    def _judge(self, segments: Sequence[Segment]) -> None:
-        for segment, result in zip(segments, self._records.each(self._look, list(segments)), strict=True):
+    def _verify(self, segments: Sequence[Segment]) -> None:
+        for segment, result in zip(segments, self._reader.read_all(self._check_header, list(segments)), strict=True):
             if result is None or result.is_signed:
-                self._good.add(segment)
+                self._accepted.add(segment)
             else:
-                self._left.discard(segment)
-            if result is not None and result is not _UNREAD:
-                self._known[self._url(segment)] = result
-                folder = self._archive.layout.stretch(segment.stretch)
-                self._named.update(f"{folder}{name}" for name in result.names)
-        for url in list(self._known)[: max(len(self._known) - _MOST_REMEMBERED, 0)]:
-            self._known.pop(url, None)
+                self._remaining.discard(segment)
+            if result is not None and result is not _UNREADABLE:
+                self._cache[self._url(segment)] = result
+                folder = self._archive.layout.recording(segment.recording_id)
+                self._attested_keys.update(f"{folder}{name}" for name in result.names)
+        for url in list(self._cache)[: max(len(self._cache) - _MAX_CACHED_CHECKS, 0)]:
+            self._cache.pop(url, None)
 
-    def _look(self, segment: Segment) -> JudgedObject | None:
+    def _check_header(self, segment: Segment) -> CachedSignatureCheck | None:
         """Check a segment's signature. Return None if the segment was deleted after the listing, as in a merge.
 
         An unreadable segment (for example, in an archive tier or on a bad disk) is treated as unsigned until the next
         listing retries it.
         """
         entry = self._entries[segment]
-        cached = self._known.get(self._url(segment))
-        if cached is not None and cached.is_still(entry.size_bytes, entry.modified_at):
+        cached = self._cache.get(self._url(segment))
+        if cached is not None and cached.matches(entry.size_bytes, entry.modified_at):
             return cached
         try:
-            head = self._records.beginning(entry.key, most_bytes=MAX_HEADER_BYTES + 1)
-            names = _checked(self._archive, segment, head).earlier
+            head = self._reader.read_start(entry.key, max_bytes=MAX_HEADER_BYTES + 1)
+            names = _verify_header(self._archive, segment, head).earlier
             is_signed = True
         except ObjectMissing:
             return None
         except StoreUnreachable:
             raise
         except StoreError as error:
-            self._refusals.append(error)
-            return _UNREAD
-        except UNUSABLE:
+            self._read_errors.append(error)
+            return _UNREADABLE
+        except UNUSABLE_SEGMENT_ERRORS:
             names = ()
             is_signed = False
-        return JudgedObject(entry.size_bytes, entry.modified_at, is_signed=is_signed, names=names)
+        return CachedSignatureCheck(entry.size_bytes, entry.modified_at, is_signed=is_signed, names=names)
 
 
 def _newest_first(segment: Segment) -> tuple[float, int]:
@@ -216,11 +218,11 @@ def read_segment(archive: Archive, segment: Segment, *, decoder: Decoder) -> tup
     `read_stored_segment`.
     """
     record, stored = read_stored_segment(archive, segment)
-    return record, open_payload(record, stored, archive.store.url(segment.key(archive.layout)), decoder)
+    return record, decode_payload(record, stored, archive.store.url(segment.key(archive.layout)), decoder)
 
 
-def open_payload(
-    record: SegmentRecord, stored: bytes, url: str, decoder: Decoder, *, is_examined: bool = False
+def decode_payload(
+    record: SegmentRecord, stored: bytes, url: str, decoder: Decoder, *, skip_checksum: bool = False
 ) -> bytes:
     """Decrypt and decompress a payload returned by `read_stored_segment`. See `read_segment` for the errors.
 
@@ -229,14 +231,16 @@ def open_payload(
     size_bytes = record.plain_size_bytes
     chunks = list[bytes]()
     if size_bytes > MAX_PAYLOAD_BYTES:
-        raise _damaged(
+        raise _damaged_segment_error(
             url, f"the segment header declares an uncompressed size of {size_bytes} bytes, which exceeds the limit"
         )
     decoder.decode(iter([stored]), chunks.append, stages=record.stages, subject=url, limit_bytes=size_bytes)
     payload = b"".join(chunks)
     chunks.clear()  # The decoder references this list until the next garbage collection.
-    if not is_examined and _digest(payload) != record.plain_digest:
-        raise _damaged(url, f"the decoded segment has checksum {_digest(payload)}, expected {record.plain_digest}")
+    if not skip_checksum and _digest(payload) != record.plain_digest:
+        raise _damaged_segment_error(
+            url, f"the decoded segment has checksum {_digest(payload)}, expected {record.plain_digest}"
+        )
     return payload
 
 
@@ -249,52 +253,54 @@ def read_stored_segment(archive: Archive, segment: Segment) -> tuple[SegmentReco
     key = segment.key(archive.layout)
     url = archive.store.url(key)
     if segment.size_bytes > MAX_HEADER_BYTES + MAX_PAYLOAD_BYTES:
-        raise _damaged(url, f"the segment is too large ({segment.size_bytes} bytes)")
-    with _read_alone(url, but=(ObjectMissing, StoreUnreachable, StoreDenied, StoreMisconfigured)):
+        raise _damaged_segment_error(url, f"the segment is too large ({segment.size_bytes} bytes)")
+    with _store_errors_as_damage(url, passthrough=(ObjectMissing, StoreUnreachable, StoreDenied, StoreMisconfigured)):
         line, newline, stored = archive.store.get(key, limit_bytes=segment.size_bytes).partition(b"\n")
-    record = _checked(archive, segment, line + newline)
+    record = _verify_header(archive, segment, line + newline)
     if _digest(stored) != record.stored_digest:
-        raise _damaged(url, f"the segment has checksum {_digest(stored)}, expected {record.stored_digest}")
+        raise _damaged_segment_error(
+            url, f"the segment has checksum {_digest(stored)}, expected {record.stored_digest}"
+        )
     return record, stored
 
 
-def read_first_line(archive: Archive, segment: Segment) -> tuple[SegmentRecord, PreviousSegment]:
+def read_segment_header(archive: Archive, segment: Segment) -> tuple[SegmentRecord, PreviousSegment]:
     """Download and verify only a segment's header. Return it with the `previous` link for the next segment.
 
     Raises the same errors as `read_stored_segment`.
     """
     key = segment.key(archive.layout)
-    with _read_alone(archive.store.url(key), but=(ObjectMissing, StoreUnreachable)):
-        head = read_beginning(archive.store, key, most_bytes=MAX_HEADER_BYTES + 1)
+    with _store_errors_as_damage(archive.store.url(key), passthrough=(ObjectMissing, StoreUnreachable)):
+        head = read_object_start(archive.store, key, max_bytes=MAX_HEADER_BYTES + 1)
     digest = SignedRecord.of(head.partition(b"\n")[0]).digest
-    return _checked(archive, segment, head), PreviousSegment(name=str(segment.name), digest=digest)
+    return _verify_header(archive, segment, head), PreviousSegment(name=str(segment.name), digest=digest)
 
 
 @contextmanager
-def _read_alone(url: str, *, but: tuple[type[StoreError], ...]) -> Iterator[None]:
+def _store_errors_as_damage(url: str, *, passthrough: tuple[type[StoreError], ...]) -> Iterator[None]:
     """Convert a StoreError for a single object (for example, in an archive tier or on a bad disk) to SnapshotDamaged.
 
     The errors in `passthrough` propagate unchanged, because they are more specific or affect the entire store.
     """
     try:
         yield
-    except but:
+    except passthrough:
         raise
     except StoreError as error:
         raise SnapshotDamaged(error.message, subject=url, next_step=error.next_step) from error
 
 
-def _checked(archive: Archive, segment: Segment, head: bytes) -> SegmentRecord:
+def _verify_header(archive: Archive, segment: Segment, head: bytes) -> SegmentRecord:
     """Parse a segment header, and check that it has a trusted signature and matches the object name."""
     line, newline, _ = head.partition(b"\n")
-    read = ReadRecord(archive, SegmentRecord, segment.key(archive.layout), line)
+    read = LoadedRecord(archive, SegmentRecord, segment.key(archive.layout), line)
     url = archive.store.url(read.key)
     if not newline or len(line) >= MAX_HEADER_BYTES:
-        raise _damaged(url, "the segment has no valid header")
+        raise _damaged_segment_error(url, "the segment has no valid header")
     record = read.record
-    if not read.vouching.is_enough:
+    if not read.signature.is_acceptable:
         raise SnapshotNotVouched(
-            f"the segment has no trusted signature ({read.vouching.summary}). Anyone with write access to the store "
+            f"the segment has no trusted signature ({read.signature.summary}). Anyone with write access to the store "
             "could have forged it",
             subject=url,
             next_step=hint(
@@ -305,8 +311,8 @@ def _checked(archive: Archive, segment: Segment, head: bytes) -> SegmentRecord:
     try:
         name = record.name
     except ValueError as error:
-        raise _damaged(url, str(error)) from error
-    if (record.cluster, record.stretch, name) != (archive.cluster, str(segment.stretch), segment.name):
+        raise _damaged_segment_error(url, str(error)) from error
+    if (record.cluster, record.stretch, name) != (archive.cluster, str(segment.recording_id), segment.name):
         raise ManifestInvalid(
             "the segment header does not match the object name",
             subject=url,
@@ -323,7 +329,7 @@ def _digest(body: bytes) -> Digest:
     return Digest.of_sha256(hashlib.sha256(body).digest())
 
 
-def _damaged(url: str, message: str) -> SnapshotDamaged:
+def _damaged_segment_error(url: str, message: str) -> SnapshotDamaged:
     return SnapshotDamaged(
         message,
         subject=url,

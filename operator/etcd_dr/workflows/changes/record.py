@@ -21,46 +21,46 @@ from threading import Event, Lock, Thread
 
 from etcd_dr.domain.changes.change_log import ChangeLog, PreviousSegment
 from etcd_dr.domain.changes.payload import PayloadWriter
-from etcd_dr.domain.changes.recording import IDLE_MARK, RecordedEnd, last_change_of
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.changes.recording import IDLE_SEGMENT_INTERVAL, RecordedEnd, fingerprint_revision
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.member_choice import Role, choose_member
+from etcd_dr.domain.snapshots.member_choice import SourceRole, choose_member
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, NoUsableMember, RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import ChangeFeed, ClusterPosition, EtcdConnector, ReceivedChanges
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.changes.read import read_first_line
-from etcd_dr.workflows.changes.store import Recorded
+from etcd_dr.workflows.changes.read import read_segment_header
+from etcd_dr.workflows.changes.store import RecordedBatch
 from etcd_dr.workflows.health.observe_members import observe_members
 
 
 @dataclass(frozen=True, slots=True)
-class LogEnd:
+class ResumePoint:
     """The position at which a stored recording can be resumed. All of its changes had been received by `until`."""
 
-    stretch: SnapshotId
+    base_snapshot_id: SnapshotId
     end: RecordedEnd
     until: datetime
     previous: PreviousSegment
 
 
-def find_recorded_end(archive: Archive, log: ChangeLog) -> LogEnd | None:
+def find_resume_point(archive: Archive, log: ChangeLog) -> ResumePoint | None:
     """Return the end of the newest recording, or None if the log is empty. See `read_segment_header` for the errors."""
     span = log.newest
     if span is None:
         return None
     newest = max(span.segments, key=lambda segment: (segment.name.last, segment.name.until))
-    record, previous = read_first_line(archive, newest)
+    record, previous = read_segment_header(archive, newest)
     end = RecordedEnd(record.last_revision, record.cluster_id, record.raft_term, record.raft_index, record.last_change)
-    return LogEnd(span.stretch, end, record.until, previous)
+    return ResumePoint(span.recording_id, end, record.until, previous)
 
 
-MOST_BYTES = 8 << 20
-MOST_IN_MEMORY = 8 * MOST_BYTES
-_SHORTEST = timedelta(seconds=1)
+MAX_BATCH_BYTES = 8 << 20
+MAX_BUFFERED_BYTES = 8 * MAX_BATCH_BYTES
+_MIN_INTERVAL = timedelta(seconds=1)
 """Shorter intervals are ignored, because segment names have a resolution of one second."""
-_MOST_LEASES = 100_000
+_MAX_LEASES = 100_000
 """The maximum number of cached lease IDs. Evicted leases are queried again.
 
 A Kubernetes API server creates a new lease every ten seconds.
@@ -88,10 +88,10 @@ class ChangeRecorder:
         self._since = self._known_until = since
         self._first = end.revision + 1
         self._writer = PayloadWriter()
-        self._ended: deque[Recorded] = deque()
+        self._finished_batches: deque[RecordedBatch] = deque()
         self._leases: set[int] = set()
         self._unknown_leases: set[int] = set()
-        self._granted: dict[int, int] = {}
+        self._lease_ttls: dict[int, int] = {}
 
     @property
     def end(self) -> RecordedEnd:
@@ -117,46 +117,46 @@ class ChangeRecorder:
     @property
     def has_changes(self) -> bool:
         """Whether any received changes or finished batches are waiting to be flushed."""
-        return self._writer.changes > 0 or bool(self._ended)
+        return self._writer.changes > 0 or bool(self._finished_batches)
 
     @property
-    def piece(self) -> Recorded | None:
+    def next_batch(self) -> RecordedBatch | None:
         """The oldest finished batch, or None. The batch stays queued until `drop_batch` is called."""
-        return self._ended[0] if self._ended else None
+        return self._finished_batches[0] if self._finished_batches else None
 
-    def drop_piece(self) -> None:
+    def drop_batch(self) -> None:
         """Remove the oldest finished batch after the caller has saved it."""
         with self._lock:
-            self._ended.popleft()
+            self._finished_batches.popleft()
 
     @property
     def is_full(self) -> bool:
         """Whether the finished batches have reached the memory limit."""
         with self._lock:
-            return sum(len(batch.payload) for batch in self._ended) >= MOST_IN_MEMORY
+            return sum(len(batch.payload) for batch in self._finished_batches) >= MAX_BUFFERED_BYTES
 
-    def begin(self, position: ClusterPosition, *, at: datetime, overlaps: bool) -> None:
+    def on_watch_opened(self, position: ClusterPosition, *, at: datetime, overlaps: bool) -> None:
         """Register a watch that was opened at time `at`. Set `overlaps` if it repeats the last recorded revision.
 
         Raises RevisionUnavailable with reason `history` if the cluster's history does not match the recording.
         """
         with self._lock:
             end = self._current_end()
-            at = self._not_before(at)
-            if id_text(position.cluster_id) != end.cluster_id:
-                raise _another_history(f"the cluster ID is {position.cluster_id:x}, expected {end.cluster_id}")
+            at = self._clamp_time(at)
+            if format_etcd_id(position.cluster_id) != end.cluster_id:
+                raise _history_mismatch_error(f"the cluster ID is {position.cluster_id:x}, expected {end.cluster_id}")
             # An index of 0 means that the member did not report it.
             if position.raft_term < end.raft_term or 0 < position.raft_index < end.raft_index:
-                raise _another_history(
+                raise _history_mismatch_error(
                     f"the raft term or index decreased (current index: {position.raft_index}, previous index: "
                     f"{end.raft_index})"
                 )
             has_missed = position.revision > self._last
             if self._since is None or (
-                has_missed and (self._known_until is None or at - self._known_until >= _SHORTEST)
+                has_missed and (self._known_until is None or at - self._known_until >= _MIN_INTERVAL)
             ):
                 if self._writer.changes:
-                    self._end_piece()
+                    self._finish_batch()
                 self._since = at
             if not has_missed or self._known_until is None:
                 self._known_until = at
@@ -165,25 +165,25 @@ class ChangeRecorder:
             self._position = position
             self._is_overlapping = overlaps
 
-    def take_in(self, changes: ReceivedChanges) -> None:
+    def add_changes(self, changes: ReceivedChanges) -> None:
         """Append received changes. Raises RevisionUnavailable if a repeated revision differs from the recording."""
         first, revisions, leases = changes
         with self._lock:
             self._is_overlapping = False
             if first <= self._last:
-                self._compare(revisions[self._last - first])
+                self._check_overlap(revisions[self._last - first])
                 revisions = revisions[self._last - first + 1 :]
                 first = self._last + 1
             if not revisions:
                 return
-            now = self._not_before(self._clock.now())
+            now = self._clamp_time(self._clock.now())
             received = self._opened_ms if first + len(revisions) - 1 <= self._opened_revision else _milliseconds(now)
             writer = self._writer
             for events in revisions:
-                if writer.changes and writer.size_bytes + sum(map(len, events)) > MOST_BYTES:
-                    self._end_piece()
+                if writer.changes and writer.size_bytes + sum(map(len, events)) > MAX_BATCH_BYTES:
+                    self._finish_batch()
                     writer = self._writer
-                writer.revision(events, received_ms=received)
+                writer.add_revision(events, received_ms=received)
                 self._last += 1
                 self._last_events = events
             self._known_until = now
@@ -191,12 +191,12 @@ class ChangeRecorder:
                 self._unknown_leases |= leases - self._leases
                 self._leases |= leases
 
-    def note_position(self, position: ClusterPosition, *, asked_at: datetime) -> None:
+    def record_position(self, position: ClusterPosition, *, queried_at: datetime) -> None:
         """Record the cluster's position. If it has no newer revision, the recording is complete up to `queried_at`."""
         with self._lock:
             self._position = position
             if position.revision <= self._last:
-                self._known_until = self._not_before(asked_at)
+                self._known_until = self._clamp_time(queried_at)
                 # The overlapping revision may never arrive if it was compacted, but no later revision was missed.
                 self._is_overlapping = False
 
@@ -205,31 +205,31 @@ class ChangeRecorder:
         with self._lock:
             return self._unknown_leases.pop() if self._unknown_leases else None
 
-    def ask_again(self, lease_id: int) -> None:
+    def requeue_lease(self, lease_id: int) -> None:
         """Queue a lease again after its TTL query failed."""
         with self._lock:
             self._unknown_leases.add(lease_id)
 
-    def note_lease(self, lease_id: int, granted_seconds: int) -> None:
+    def record_lease(self, lease_id: int, granted_seconds: int) -> None:
         with self._lock:
-            self._granted[lease_id] = granted_seconds
+            self._lease_ttls[lease_id] = granted_seconds
 
-    def end_piece(self) -> None:
+    def finish_batch(self) -> None:
         """Finish the current batch. Without changes, this produces an empty batch if at least a second has passed."""
         with self._lock:
             if self._known_until is None or self._since is None:
                 return
-            if self._writer.changes or self._known_until - self._since >= _SHORTEST:
-                self._end_piece()
+            if self._writer.changes or self._known_until - self._since >= _MIN_INTERVAL:
+                self._finish_batch()
 
-    def _end_piece(self) -> None:
+    def _finish_batch(self) -> None:
         end = self._current_end()
         until = self._known_until or self._clock.now()
         head = PayloadWriter()
-        for lease_id, granted_seconds in self._granted.items():
-            head.lease(lease_id, granted_seconds)
-        self._ended.append(
-            Recorded(
+        for lease_id, granted_seconds in self._lease_ttls.items():
+            head.add_lease(lease_id, granted_seconds)
+        self._finished_batches.append(
+            RecordedBatch(
                 first=self._first,
                 last=self._last,
                 since=min(self._since or until, until),
@@ -237,7 +237,7 @@ class ChangeRecorder:
                 changes=self._writer.changes,
                 payload=head.payload() + self._writer.payload(),
                 cluster_id=end.cluster_id,
-                member_id=id_text(self._position.member_id) if self._position else None,
+                member_id=format_etcd_id(self._position.member_id) if self._position else None,
                 etcd_version=self.etcd_version,
                 raft_term=end.raft_term,
                 raft_index=end.raft_index,
@@ -247,15 +247,15 @@ class ChangeRecorder:
         self._since = until
         self._first = self._last + 1
         self._writer = PayloadWriter()
-        self._granted = {}
-        if len(self._leases) > _MOST_LEASES:
+        self._lease_ttls = {}
+        if len(self._leases) > _MAX_LEASES:
             self._leases.clear()
 
     def _current_end(self) -> RecordedEnd:
         previous = self._end
         position = self._position
         if self._last_events:
-            last_change = last_change_of(self._last_events)
+            last_change = fingerprint_revision(self._last_events)
             self._last_events = []
         else:
             last_change = previous.last_change
@@ -268,13 +268,13 @@ class ChangeRecorder:
         )
         return self._end
 
-    def _compare(self, events: list[bytes]) -> None:
+    def _check_overlap(self, events: list[bytes]) -> None:
         expected = self._current_end().last_change
-        actual = last_change_of(events)
+        actual = fingerprint_revision(events)
         if expected is not None and actual is not None and expected != actual:
-            raise _another_history(f"revision {self._last} has different content")
+            raise _history_mismatch_error(f"revision {self._last} has different content")
 
-    def _not_before(self, timestamp: datetime) -> datetime:
+    def _clamp_time(self, timestamp: datetime) -> datetime:
         return timestamp if self._known_until is None else max(timestamp, self._known_until)
 
 
@@ -282,7 +282,7 @@ def _milliseconds(timestamp: datetime) -> int:
     return int(timestamp.astimezone(UTC).timestamp() * 1000)
 
 
-def _another_history(reason: str) -> RevisionUnavailable:
+def _history_mismatch_error(reason: str) -> RevisionUnavailable:
     return RevisionUnavailable(
         f"the cluster's history does not match the change log: {reason}",
         next_step="The cluster was restored. Recording restarts from a new snapshot.",
@@ -290,13 +290,13 @@ def _another_history(reason: str) -> RevisionUnavailable:
     )
 
 
-_LOOK_SECONDS = 1.0
+_POLL_SECONDS = 1.0
 _DEADLINE_SECONDS = 5.0
-_LEASES_SECONDS = 0.5
-_MOST_SILENT = 3
+_LEASE_QUERY_BUDGET_SECONDS = 0.5
+_MAX_FAILED_POLLS = 3
 
 
-def choose_source(connector: EtcdConnector, *, deadline: float, but: str = "") -> str:
+def choose_source(connector: EtcdConnector, *, deadline: float, failed_endpoint: str = "") -> str:
     """Return the endpoint of the member to watch.
 
     Followers are preferred because the leader has the highest load. Learners do not serve watches, and
@@ -304,8 +304,10 @@ def choose_source(connector: EtcdConnector, *, deadline: float, but: str = "") -
     """
     with observe_members(connector, deadline=deadline) as live:
         choice = choose_member(live.members, quorum_revision=live.quorum_revision)
-    usable = [candidate.observed for candidate in choice.candidates if candidate.observed.role is not Role.LEARNER]
-    rejected = [candidate.observed for candidate in choice.refused]
+    usable = [
+        candidate.observed for candidate in choice.candidates if candidate.observed.role is not SourceRole.LEARNER
+    ]
+    rejected = [candidate.observed for candidate in choice.rejected]
     if (
         rejected
         and all(candidate.failure is not None and candidate.failure.code == AccessDenied.code for candidate in rejected)
@@ -314,12 +316,12 @@ def choose_source(connector: EtcdConnector, *, deadline: float, but: str = "") -
         # The user may have permission to read all keys but not the status. The feed checks for quorum itself.
         usable = rejected
     elif not usable or not choice.has_quorum:
-        reasons = "; ".join(f"{candidate.observed.label}: {candidate.reason}" for candidate in choice.refused)
+        reasons = "; ".join(f"{candidate.observed.label}: {candidate.reason}" for candidate in choice.rejected)
         raise NoUsableMember(
             f"cannot start a watch on any member ({reasons or 'no quorum responded'})",
             next_step=hint("Check the health of the members:", ShellCommand("etcd-dr health")),
         )
-    return min(usable, key=lambda observed: observed.endpoint == but).endpoint
+    return min(usable, key=lambda observed: observed.endpoint == failed_endpoint).endpoint
 
 
 @dataclass(frozen=True, slots=True)
@@ -333,25 +335,25 @@ class FeedReader:
     recorder: ChangeRecorder
     clock: Clock
     interval: timedelta
-    put: Callable[[Recorded], object]
-    goes_on: Callable[[], bool]
+    on_batch: Callable[[RecordedBatch], object]
+    should_continue: Callable[[], bool]
     wake: Event
 
     def read(self, feed: ChangeFeed) -> None:
         """Read the feed until `should_continue` returns False. Errors from the feed propagate."""
-        with self._receiving(feed) as receiver_stopped:
-            self._end_pieces(feed, receiver_stopped)
-        self.recorder.end_piece()
-        self.hand_over()
+        with self._receive_in_background(feed) as receiver_stopped:
+            self._poll(feed, receiver_stopped)
+        self.recorder.finish_batch()
+        self.flush()
 
-    def hand_over(self) -> None:
+    def flush(self) -> None:
         """Pass all finished batches to `on_batch`."""
-        while (batch := self.recorder.piece) is not None:
-            self.put(batch)
-            self.recorder.drop_piece()
+        while (batch := self.recorder.next_batch) is not None:
+            self.on_batch(batch)
+            self.recorder.drop_batch()
 
     @contextmanager
-    def _receiving(self, feed: ChangeFeed) -> Iterator[Event]:
+    def _receive_in_background(self, feed: ChangeFeed) -> Iterator[Event]:
         """Receive changes in a background thread, and yield an event that is set when the thread stops.
 
         An error in the thread is re-raised when the context exits.
@@ -362,8 +364,8 @@ class FeedReader:
         def receive() -> None:
             try:
                 for changes in feed:
-                    self.recorder.take_in(changes)
-                    if self.recorder.piece is not None:
+                    self.recorder.add_changes(changes)
+                    if self.recorder.next_batch is not None:
                         self.wake.set()
                         # The disk cannot keep up. The remaining changes can be read from the member later.
                         if self.recorder.is_full:
@@ -381,45 +383,45 @@ class FeedReader:
             feed.cancel()
             thread.join()
         if errors and not isinstance(errors[0], Cancelled):
-            self.recorder.end_piece()
-            self.hand_over()
+            self.recorder.finish_batch()
+            self.flush()
             raise errors[0]
 
-    def _end_pieces(self, feed: ChangeFeed, receiver_stopped: Event) -> None:
+    def _poll(self, feed: ChangeFeed, receiver_stopped: Event) -> None:
         now = self.clock.monotonic
         queried_at = now()
         batch_finished_at = None  # Finish the first batch early, even if the cluster is idle.
         failed_polls = 0
-        while self.goes_on() and not receiver_stopped.is_set():
-            self.wake.wait(_LOOK_SECONDS)
+        while self.should_continue() and not receiver_stopped.is_set():
+            self.wake.wait(_POLL_SECONDS)
             self.wake.clear()
-            self._ask_for_leases(feed)
+            self._query_leases(feed)
             if now() - queried_at >= self.interval.total_seconds():
                 queried_at = now()
                 timestamp = self.clock.now()
                 try:
-                    self.recorder.note_position(feed.position(deadline=_DEADLINE_SECONDS), asked_at=timestamp)
+                    self.recorder.record_position(feed.position(deadline=_DEADLINE_SECONDS), queried_at=timestamp)
                     failed_polls = 0
                 except EtcdError:  # Tolerate an election or a busy member. The feed reports more serious failures.
                     failed_polls += 1
-                    if failed_polls >= _MOST_SILENT:
+                    if failed_polls >= _MAX_FAILED_POLLS:
                         raise
                 if (
                     self.recorder.has_changes
                     or batch_finished_at is None
-                    or now() - batch_finished_at >= IDLE_MARK.total_seconds()
+                    or now() - batch_finished_at >= IDLE_SEGMENT_INTERVAL.total_seconds()
                 ):
-                    self.recorder.end_piece()
+                    self.recorder.finish_batch()
                     batch_finished_at = now()
-            self.hand_over()
+            self.flush()
 
-    def _ask_for_leases(self, feed: ChangeFeed) -> None:
+    def _query_leases(self, feed: ChangeFeed) -> None:
         """Query the TTLs of new leases within a time budget. Any remaining leases are recorded in a later batch."""
-        until = self.clock.monotonic() + _LEASES_SECONDS
+        until = self.clock.monotonic() + _LEASE_QUERY_BUDGET_SECONDS
         while self.clock.monotonic() < until and (lease_id := self.recorder.next_lease()) is not None:
             try:
                 granted = feed.granted_seconds(lease_id, deadline=_DEADLINE_SECONDS)
             except EtcdError:
-                self.recorder.ask_again(lease_id)
+                self.recorder.requeue_lease(lease_id)
                 return
-            self.recorder.note_lease(lease_id, granted)
+            self.recorder.record_lease(lease_id, granted)

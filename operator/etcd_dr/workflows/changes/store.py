@@ -23,7 +23,7 @@ from etcd_dr import __version__
 from etcd_dr.domain.changes.change_log import MAX_HEADER_BYTES, PreviousSegment, Segment, SegmentName, SegmentRecord
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.protobuf import encoded_field
+from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.records import canonical_json
 from etcd_dr.domain.signatures import SignedRecord
 from etcd_dr.errors import (
@@ -35,13 +35,13 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Encoder
-from etcd_dr.ports.machine import ScratchFile, ScratchSpace
-from etcd_dr.workflows.archive import Archive, read_beginning
+from etcd_dr.ports.files import ScratchFile, ScratchSpace
+from etcd_dr.workflows.archive import Archive, read_object_start
 
-_MOST_NAMED = 144  # One day of ten-minute segments.
-_FEW = 8
-_LONG = timedelta(minutes=5)
-_SALT = 103
+_MAX_EARLIER_NAMES = 144  # One day of ten-minute segments.
+_MAX_EARLIER_NAMES_IF_SHORT = 8
+_SHORT_SEGMENT_DURATION = timedelta(minutes=5)
+_SALT_FIELD = 103
 """The number of a payload field that holds random bytes and is ignored by readers.
 
 The header contains the digest of the unencrypted payload. Without a salt, an attacker could use that digest to confirm
@@ -50,7 +50,7 @@ a guessed password if the password were the only change in the segment.
 
 
 @dataclass(frozen=True, slots=True)
-class Recorded:
+class RecordedBatch:
     """A batch of complete revisions, with details of the member that sent them.
 
     `first` and `last` are revision numbers, and `since` and `until` are timezone-aware. See `SegmentRecord` for the
@@ -74,7 +74,7 @@ class Recorded:
 def store_segment(
     archive: Archive,
     base_snapshot_id: SnapshotId,
-    batch: Recorded,
+    batch: RecordedBatch,
     *,
     encoder: Encoder,
     previous: PreviousSegment | None,
@@ -88,12 +88,14 @@ def store_segment(
     Raises StoreError if the upload fails. Signing and encryption errors propagate.
     """
     name = SegmentName(batch.first, batch.last, batch.since, batch.until)
-    payload = encoded_field(_SALT, secrets.token_bytes(16)) + batch.payload if batch.changes else batch.payload
+    payload = encode_field(_SALT_FIELD, secrets.token_bytes(16)) + batch.payload if batch.changes else batch.payload
     earlier_names = previous.ours if previous is not None else ()
     chunks: list[bytes] = []
     encoder.encode(iter([payload]), chunks.append)
     stored = b"".join(chunks)
-    max_names = _MOST_NAMED if batch.until - batch.since > _LONG else _FEW
+    max_names = (
+        _MAX_EARLIER_NAMES if batch.until - batch.since > _SHORT_SEGMENT_DURATION else _MAX_EARLIER_NAMES_IF_SHORT
+    )
 
     record = SegmentRecord(
         cluster=archive.cluster,
@@ -123,69 +125,71 @@ def store_segment(
     store = archive.store
     key = segment.key(archive.layout)
     signatures = store.signatures
-    place = archive.layout.place(key)
-    header = signatures.sign(canonical_json(record), place=place)
+    place = archive.layout.signing_path(key)
+    header = signatures.sign(canonical_json(record), record_path=place)
     body = header + b"\n" + stored
     try:
         store.put(key, body, if_absent=True)
     except ObjectExists:
         existing_header = b""
         with suppress(ObjectMissing):  # The segment may have been merged and deleted in the meantime.
-            existing_header = read_beginning(store, key, most_bytes=MAX_HEADER_BYTES).partition(b"\n")[0]
-        if not signatures.own_key or (
-            existing_header and signatures.known_key(SignedRecord.of(existing_header), place=place)
+            existing_header = read_object_start(store, key, max_bytes=MAX_HEADER_BYTES).partition(b"\n")[0]
+        if not signatures.public_key or (
+            existing_header and signatures.known_key(SignedRecord.of(existing_header), record_path=place)
         ):
             header = existing_header or header
         else:
             store.put(key, body, if_absent=False)
     link = PreviousSegment(
-        name=str(name), digest=SignedRecord.of(header).digest, ours=(*earlier_names[1 - _MOST_NAMED :], str(name))
+        name=str(name),
+        digest=SignedRecord.of(header).digest,
+        ours=(*earlier_names[1 - _MAX_EARLIER_NAMES :], str(name)),
     )
     return replace(segment, size_bytes=len(body)), link
 
 
-GROWS_FOR = timedelta(minutes=10)
-GROWS_TO_BYTES = 16 << 20
-GROWS_FROM = 4
+MAX_MERGED_DURATION = timedelta(minutes=10)
+MAX_MERGED_BYTES = 16 << 20
+MIN_SEGMENTS_TO_MERGE = 4
 """A group with fewer segments is not merged, because its segments are already large."""
 
 
 @dataclass(slots=True)
-class _Piece:
+class _BufferedBatch:
     """A batch's metadata and the location of its payload in the group's temporary file."""
 
-    facts: Recorded
+    metadata: RecordedBatch
     offset: int
     size_bytes: int
 
 
 @dataclass(slots=True, eq=False)
-class _Run:
+class _BatchGroup:
     """Consecutive batches that share a temporary file and can be merged into one segment."""
 
     file: ScratchFile
-    lent: ExitStack
+    cleanup: ExitStack
     previous: PreviousSegment | None = None
-    pieces: list[_Piece] = field(default_factory=list)
-    stored: int = 0
+    batches: list[_BufferedBatch] = field(default_factory=list)
+    stored_count: int = 0
     segments: list[Segment] = field(default_factory=list)
-    is_whole: bool = False
+    is_complete: bool = False
 
     @property
     def size_bytes(self) -> int:
-        return sum(buffered.size_bytes for buffered in self.pieces)
+        return sum(buffered.size_bytes for buffered in self.batches)
 
 
 @dataclass(frozen=True, slots=True)
 class StoredChanges:
     """The result of one upload. `changes` counts only new events, so it is 0 if the upload only merged segments."""
 
-    facts: Recorded
+    metadata: RecordedBatch
     segment: Segment
     changes: int
 
 
-class StretchWriter:
+class RecordingWriter:
     """Buffers one continuous recording on disk and uploads it as segments.
 
     Batches are grouped in temporary files, up to `MAX_MERGED_DURATION` or `MAX_MERGED_BYTES` per group. All pending
@@ -199,98 +203,100 @@ class StretchWriter:
     """
 
     def __init__(
-        self, scratch: ScratchSpace, *, stretch: SnapshotId | None, previous: PreviousSegment | None = None
+        self, scratch: ScratchSpace, *, base_snapshot_id: SnapshotId | None, previous: PreviousSegment | None = None
     ) -> None:
-        self.stretch = stretch
+        self.base_snapshot_id = base_snapshot_id
         self._scratch = scratch
         self._previous = previous
         self._lock = Lock()
-        self._runs: deque[_Run] = deque()
-        self.is_ended = False
+        self._groups: deque[_BatchGroup] = deque()
+        self.is_finished = False
         self.is_lost = False
-        self.last = 0
+        self.last_revision = 0
 
     @property
-    def waiting_bytes(self) -> int:
+    def pending_bytes(self) -> int:
         """The total size of the batches that have not been uploaded yet."""
         with self._lock:
-            return sum(buffered.size_bytes for group in self._runs for buffered in group.pieces[group.stored :])
+            return sum(
+                buffered.size_bytes for group in self._groups for buffered in group.batches[group.stored_count :]
+            )
 
     @property
-    def first(self) -> Recorded | None:
+    def first_batch(self) -> RecordedBatch | None:
         """The oldest buffered batch without its payload, or None if the buffer is empty."""
         with self._lock:
-            return next((buffered.facts for group in self._runs for buffered in group.pieces), None)
+            return next((buffered.metadata for group in self._groups for buffered in group.batches), None)
 
     @property
     def is_done(self) -> bool:
         """Whether the recording has finished and has nothing left to upload."""
         with self._lock:
-            return self.is_ended and (self.is_lost or not self._runs)
+            return self.is_finished and (self.is_lost or not self._groups)
 
-    def add(self, recorded: Recorded) -> None:
+    def add(self, batch: RecordedBatch) -> None:
         """Append a batch to the buffer. If the disk is full, raises LocalStorageFull and does not add the batch."""
-        group = self._run_for(recorded)
+        group = self._group_for(batch)
         try:
-            group.file.append(recorded.payload)
+            group.file.append(batch.payload)
         except EtcdDrError:
-            group.is_whole = True  # The file may contain a partial write, so do not append to it again.
-            if not group.pieces:
+            group.is_complete = True  # The file may contain a partial write, so do not append to it again.
+            if not group.batches:
                 self._drop(group)
             raise
         with self._lock:
-            group.pieces.append(_Piece(replace(recorded, payload=b""), group.size_bytes, len(recorded.payload)))
-            self.last = recorded.last
+            group.batches.append(_BufferedBatch(replace(batch, payload=b""), group.size_bytes, len(batch.payload)))
+            self.last_revision = batch.last
 
-    def begin(self, stretch: SnapshotId, *, previous: PreviousSegment | None) -> None:
+    def set_base(self, base_snapshot_id: SnapshotId, *, previous: PreviousSegment | None) -> None:
         """Set the snapshot that the recording starts from, if it was unknown when the writer was created."""
         with self._lock:
             self._previous = previous
-            self.stretch = stretch
+            self.base_snapshot_id = base_snapshot_id
 
-    def end(self) -> None:
+    def finish(self) -> None:
         """Mark the recording as finished. No more batches will be added."""
         with self._lock:
-            self.is_ended = True
-            if self._runs:
-                self._runs[-1].is_whole = True
+            self.is_finished = True
+            if self._groups:
+                self._groups[-1].is_complete = True
 
-    def close(self, *, unless_begun: bool = False) -> bool:
+    def close(self, *, only_without_base: bool = False) -> bool:
         """Discard all buffered batches and their temporary files. Return whether the writer was closed.
 
         This is normally called by the uploading thread. The thread that calls `add` must pass `only_without_base`,
         which leaves the writer open if the base snapshot is known, because an upload may be reading the files.
         """
         with self._lock:
-            if unless_begun and self.stretch is not None:
+            if only_without_base and self.base_snapshot_id is not None:
                 return False
-            self.is_ended = True
-            groups = list(self._runs)
-            self._runs = deque()
+            self.is_finished = True
+            groups = list(self._groups)
+            self._groups = deque()
         for group in groups:
-            group.lent.close()
+            group.cleanup.close()
         return True
 
-    def store_next(self, archive: Archive, encoder: Encoder, *, grows: bool = True) -> StoredChanges | None:
+    def store_next(self, archive: Archive, encoder: Encoder, *, merge: bool = True) -> StoredChanges | None:
         """Upload the pending batches of the oldest group. Return None if there is nothing to upload.
 
         Pass `merge=False` to skip merging when time is short. Raises FileUnreadable if the temporary file cannot be
         read, and the same errors as `store_segment`.
         """
-        if self.stretch is None or self.is_lost:
+        if self.base_snapshot_id is None or self.is_lost:
             return None
         with self._lock:
-            group = self._runs[0] if self._runs else None
-            batches = list(group.pieces) if group else []
-            is_complete = group is not None and group.is_whole
+            group = self._groups[0] if self._groups else None
+            batches = list(group.batches) if group else []
+            is_complete = group is not None and group.is_complete
         if group is None:
             return None
-        pending = batches[group.stored :]
+        pending = batches[group.stored_count :]
         if not pending and not is_complete:
             return None
-        if not group.stored:
+        if not group.stored_count:
             group.previous = self._previous
-        if grows and is_complete and len(group.segments) + bool(pending) >= GROWS_FROM:
+        if merge and is_complete and len(group.segments) + bool(pending) >= MIN_SEGMENTS_TO_MERGE:
             stored = self._store(group, batches, archive, encoder, previous=group.previous)
             with suppress(StoreError):  # Leftover segments are harmless, because they duplicate the merged segment.
                 for segment in group.segments:
@@ -301,35 +307,37 @@ class StretchWriter:
             group.segments.append(stored.segment)
         else:
             self._drop(group)
-            return self.store_next(archive, encoder, grows=grows)
-        stored = replace(stored, changes=sum(buffered.facts.changes for buffered in pending))
+            return self.store_next(archive, encoder, merge=merge)
+        stored = replace(stored, changes=sum(buffered.metadata.changes for buffered in pending))
         with self._lock:
-            group.stored = len(batches)
+            group.stored_count = len(batches)
         if is_complete:
             self._drop(group)
         return stored
 
     def _store(
         self,
-        group: _Run,
-        batches: Sequence[_Piece],
+        group: _BatchGroup,
+        batches: Sequence[_BufferedBatch],
         archive: Archive,
         encoder: Encoder,
         *,
         previous: PreviousSegment | None,
     ) -> StoredChanges:
-        if self.stretch is None:
+        if self.base_snapshot_id is None:
             raise AssertionError("store_next requires a base snapshot")
         first = batches[0]
         last = batches[-1]
         joined = replace(
-            last.facts,
-            first=first.facts.first,
-            since=first.facts.since,
-            changes=sum(buffered.facts.changes for buffered in batches),
+            last.metadata,
+            first=first.metadata.first,
+            since=first.metadata.since,
+            changes=sum(buffered.metadata.changes for buffered in batches),
             payload=self._read(group.file, first.offset, last.offset + last.size_bytes - first.offset),
         )
-        segment, self._previous = store_segment(archive, self.stretch, joined, encoder=encoder, previous=previous)
+        segment, self._previous = store_segment(
+            archive, self.base_snapshot_id, joined, encoder=encoder, previous=previous
+        )
         return StoredChanges(replace(joined, payload=b""), segment, 0)
 
     def _read(self, file: ScratchFile, offset: int, size_bytes: int) -> bytes:
@@ -342,7 +350,7 @@ class StretchWriter:
             self.is_lost = True
             raise FileUnreadable(
                 f"{size_bytes - len(payload)} bytes of recorded changes are missing from the temporary file",
-                subject=self._scratch.place,
+                subject=self._scratch.location,
                 next_step=hint(
                     "etcd-dr reads these changes from etcd again. Check the kernel log for disk errors:",
                     ShellCommand("dmesg | tail"),
@@ -350,25 +358,25 @@ class StretchWriter:
             )
         return payload
 
-    def _run_for(self, batch: Recorded) -> _Run:
+    def _group_for(self, batch: RecordedBatch) -> _BatchGroup:
         with self._lock:
-            group = self._runs[-1] if self._runs else None
-            if group is not None and not group.is_whole:
-                first = group.pieces[0].facts
-                last = group.pieces[-1].facts
-                is_large = group.size_bytes + len(batch.payload) > GROWS_TO_BYTES
+            group = self._groups[-1] if self._groups else None
+            if group is not None and not group.is_complete:
+                first = group.batches[0].metadata
+                last = group.batches[-1].metadata
+                is_large = group.size_bytes + len(batch.payload) > MAX_MERGED_BYTES
                 # Never merge across a gap in time, because the segment names must show the gap.
-                if batch.until - first.since < GROWS_FOR and not is_large and batch.since == last.until:
+                if batch.until - first.since < MAX_MERGED_DURATION and not is_large and batch.since == last.until:
                     return group
-                group.is_whole = True
+                group.is_complete = True
         cleanup = ExitStack()
-        new_group = _Run(cleanup.enter_context(self._scratch.create(expected_bytes=GROWS_TO_BYTES)), cleanup)
+        new_group = _BatchGroup(cleanup.enter_context(self._scratch.create(expected_bytes=MAX_MERGED_BYTES)), cleanup)
         with self._lock:
-            self._runs.append(new_group)
+            self._groups.append(new_group)
         return new_group
 
-    def _drop(self, group: _Run) -> None:
+    def _drop(self, group: _BatchGroup) -> None:
         with self._lock:
-            if group in self._runs:
-                self._runs.remove(group)
-        group.lent.close()
+            if group in self._groups:
+                self._groups.remove(group)
+        group.cleanup.close()

@@ -15,11 +15,11 @@ from datetime import datetime, timedelta
 from typing import Protocol
 
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
-from etcd_dr.domain.health.findings.evaluation import report_on, wants_second_look
+from etcd_dr.domain.health.cluster_check import ClusterCheck
+from etcd_dr.domain.health.findings.evaluation import build_health_report, should_recheck
 from etcd_dr.domain.health.report import HealthReport
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.domain.members.observation import NOT_ASKED, Observation, PeerCertificate
+from etcd_dr.domain.members.observation import NOT_PROBED, Observation, PeerCertificate
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.ports.context import Clock, EventSink, Level, Pause
 from etcd_dr.workflows.health.observe_pods import PodsObserver
@@ -32,27 +32,27 @@ _LEVELS: Mapping[Severity, Level] = {
     Severity.CRITICAL: "error",
 }
 
-SECOND_LOOK_AFTER_SECONDS = 3.0
+RECHECK_AFTER_SECONDS = 3.0
 """The time from the start of the first round to the second round.
 
 It is long enough for a leader election, or for two writes to a critically slow disk.
 """
-LONGEST_FIRST_LOOK_SECONDS = 4.0
+MAX_FIRST_CHECK_SECONDS = 4.0
 """A slower first round is not repeated, because monitoring systems typically time out a check after ten seconds."""
 # Pairs of (maximum age, sampling interval). Each interval divides the next, so that downsampling is stable.
-_SLOTS = (
+_HISTORY_RESOLUTIONS = (
     (timedelta(minutes=10), timedelta(seconds=30)),
     (timedelta(hours=1), timedelta(minutes=2)),
     (timedelta(hours=4), timedelta(minutes=10)),
 )
 
 
-def until_second_look(first_seconds: float) -> float:
+def seconds_until_recheck(first_seconds: float) -> float:
     """Return the seconds to wait before the second round, given the duration of the first."""
-    return max(0.0, SECOND_LOOK_AFTER_SECONDS - first_seconds)
+    return max(0.0, RECHECK_AFTER_SECONDS - first_seconds)
 
 
-def remember(history: Sequence[Observation], newest: Observation) -> tuple[Observation, ...]:
+def add_to_history(history: Sequence[Observation], newest: Observation) -> tuple[Observation, ...]:
     """Return the history with `newest` appended, oldest first and downsampled by age.
 
     The last two observations are always kept. Observations dated after `newest` are dropped, because the clock was set
@@ -62,14 +62,14 @@ def remember(history: Sequence[Observation], newest: Observation) -> tuple[Obser
     earlier = [observation for observation in history if observation.taken_at <= now]
     by_bucket: dict[tuple[int, int], Observation] = {}
     for observation in earlier[:-1]:
-        bucket = _slot(observation.taken_at, now)
+        bucket = _history_bucket(observation.taken_at, now)
         if bucket is not None:
             by_bucket.setdefault(bucket, observation)
     return (*by_bucket.values(), *earlier[-1:], newest.for_history())
 
 
-def _slot(taken_at: datetime, now: datetime) -> tuple[int, int] | None:
-    for level, (age, width) in enumerate(_SLOTS):
+def _history_bucket(taken_at: datetime, now: datetime) -> tuple[int, int] | None:
+    for level, (age, width) in enumerate(_HISTORY_RESOLUTIONS):
         if now - taken_at <= age:
             return level, int(taken_at.timestamp() // width.total_seconds())
     return None
@@ -81,11 +81,11 @@ class Observer(Protocol):
     @property
     def clock(self) -> Clock: ...
 
-    def observe(self, *, looks_at_peers: bool = True) -> Observation: ...
+    def observe(self, *, probe_peers: bool = True) -> Observation: ...
 
 
 @dataclass(slots=True, kw_only=True, eq=False)
-class HealthWatch:
+class HealthMonitor:
     """Runs repeated health checks on one cluster. Rounds must not run concurrently.
 
     Peer ports are probed only once per `peer_probe_interval`, because etcd logs each rejected connection. The rounds in
@@ -97,68 +97,71 @@ class HealthWatch:
     observer: Observer
     events: EventSink
     thresholds: Thresholds = field(default_factory=Thresholds)
-    peers_every: timedelta = timedelta(hours=1)
+    peer_probe_interval: timedelta = timedelta(hours=1)
     platform: str = ""
     pods: PodsObserver | None = None
-    last_round: ClusterRound | None = field(default=None, init=False)
+    last_round: ClusterCheck | None = field(default=None, init=False)
     """The inputs of the last report, without the history, or None before the first round."""
     _history: tuple[Observation, ...] = field(default=(), init=False)
-    _peers: tuple[PeerCertificate, ...] = field(default=(), init=False)
-    _peers_at: datetime | None = field(default=None, init=False)
-    _raised: dict[tuple[str, str | None, str], Finding] = field(default_factory=dict, init=False)
+    _peer_certificates: tuple[PeerCertificate, ...] = field(default=(), init=False)
+    _peers_probed_at: datetime | None = field(default=None, init=False)
+    _active_findings: dict[tuple[str, str | None, str], Finding] = field(default_factory=dict, init=False)
 
-    def round(self, snapshots: SnapshotFacts | None = None) -> HealthReport:
+    def run_round(self, snapshots: SnapshotFacts | None = None) -> HealthReport:
         """Run one round of checks and return its report. `snapshots` is None if the store was not queried."""
-        wait_for_pods = self.pods.begin() if self.pods is not None else None
+        wait_for_pods = self.pods.start() if self.pods is not None else None
         observation = self._observe()
-        cluster_round = ClusterRound(
+        cluster_round = ClusterCheck(
             observation,
             history=self._history,
             thresholds=self.thresholds,
             snapshots=snapshots,
             platform=self.platform,
-            pods=wait_for_pods() if wait_for_pods is not None else NOT_ASKED,
+            pods=wait_for_pods() if wait_for_pods is not None else NOT_PROBED,
         )
-        report = report_on(cluster_round, cluster=self.cluster)
+        report = build_health_report(cluster_round, cluster=self.cluster)
         self.last_round = replace(cluster_round, history=())
-        self._history = remember(self._history, observation)
+        self._history = add_to_history(self._history, observation)
         self._log(report)
         return report
 
-    def look(self, snapshots: SnapshotFacts | None = None, *, pause: Pause) -> HealthReport:
+    def check(self, snapshots: SnapshotFacts | None = None, *, pause: Pause) -> HealthReport:
         """Run a one-off health check, with a second round if the first round's findings need confirmation.
 
         Counters and histograms are cumulative, and the effects of an election or restart often disappear within
         seconds, so some rules need two samples. Raises Cancelled if `pause` is interrupted.
         """
-        report = self.round(snapshots)
-        if not (wants_second_look(report.findings) and report.seconds <= LONGEST_FIRST_LOOK_SECONDS):
+        report = self.run_round(snapshots)
+        if not (should_recheck(report.findings) and report.seconds <= MAX_FIRST_CHECK_SECONDS):
             return report
-        pause(until_second_look(report.seconds))
-        return self.round(snapshots)
+        pause(seconds_until_recheck(report.seconds))
+        return self.run_round(snapshots)
 
     def _observe(self) -> Observation:
-        is_due = self._peers_at is None or self.observer.clock.now() - self._peers_at >= self.peers_every
-        observation = self.observer.observe(looks_at_peers=is_due)
+        is_due = (
+            self._peers_probed_at is None
+            or self.observer.clock.now() - self._peers_probed_at >= self.peer_probe_interval
+        )
+        observation = self.observer.observe(probe_peers=is_due)
         if not is_due:
-            return replace(observation, peer_certificates=self._peers)
+            return replace(observation, peer_certificates=self._peer_certificates)
         if observation.peer_certificates:
-            self._peers = observation.peer_certificates
-            self._peers_at = observation.taken_at
+            self._peer_certificates = observation.peer_certificates
+            self._peers_probed_at = observation.taken_at
         return observation
 
     def _log(self, report: HealthReport) -> None:
         findings = {finding.identity: finding for finding in report.findings}
         severities = {identity: finding.severity for identity, finding in findings.items()}
-        has_changed = severities != {identity: finding.severity for identity, finding in self._raised.items()}
+        has_changed = severities != {identity: finding.severity for identity, finding in self._active_findings.items()}
         for identity, finding in findings.items():
-            previous = self._raised.get(identity)
+            previous = self._active_findings.get(identity)
             if previous is None or previous.severity is not finding.severity:
                 self._emit("health.raised", finding)
-        for identity, finding in self._raised.items():
+        for identity, finding in self._active_findings.items():
             if identity not in findings:
                 self._emit("health.cleared", finding)
-        self._raised = findings
+        self._active_findings = findings
         self.events.emit(
             "health.checked", level=_LEVELS[report.severity] if has_changed else "info", **report.log_fields()
         )

@@ -11,13 +11,13 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.health.report import HealthReport, MemberHealth, MemberRole
 from etcd_dr.domain.object_keys import events_folder
-from etcd_dr.domain.snapshots.tripwire import KeyReading
+from etcd_dr.domain.snapshots.mass_deletion import KeyReading
 from etcd_dr.errors import AccessDenied, EtcdError
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember
 
-_MOST_ASKED = 3
-_MOST_PREFIXES = 20  # An etcd cluster with more top-level prefixes also holds non-Kubernetes data.
+_MAX_ENDPOINTS = 3
+_MAX_PREFIXES = 20  # An etcd cluster with more top-level prefixes also holds non-Kubernetes data.
 _COUNTING_ORDER = (MemberRole.FOLLOWER, MemberRole.VOTER, MemberRole.LEADER)
 
 
@@ -33,9 +33,9 @@ class KeyCounter:
     clock: Clock
     ignored: Sequence[str] = ()
     deadline: float = 10.0
-    _events_below: frozenset[bytes] | None = None
+    _event_prefixes: frozenset[bytes] | None = None
 
-    def count(self, report: HealthReport | None = None, *, looks_for_events: bool = False) -> KeyReading:
+    def count(self, report: HealthReport | None = None, *, refresh_event_prefixes: bool = False) -> KeyReading:
         """Count the keys on one member, using `report` to prefer a reachable follower.
 
         Kubernetes event prefixes are discovered on the first call and whenever `refresh_event_prefixes` is set. Raises
@@ -45,21 +45,23 @@ class KeyCounter:
             {health.endpoint: health for health in report.members if health.endpoint} if report is not None else {}
         )
         endpoints = sorted(self.connector.endpoints, key=lambda endpoint: _rank(health_by_endpoint.get(endpoint)))[
-            :_MOST_ASKED
+            :_MAX_ENDPOINTS
         ]
         for endpoint in endpoints:
             try:
-                return self._count_at(endpoint, health_by_endpoint.get(endpoint), looks_for_events=looks_for_events)
+                return self._count_at(
+                    endpoint, health_by_endpoint.get(endpoint), refresh_event_prefixes=refresh_event_prefixes
+                )
             except EtcdError as error:
                 if isinstance(error, AccessDenied) or endpoint == endpoints[-1]:
                     raise
         raise AssertionError("the connector must have at least one endpoint")
 
-    def _count_at(self, endpoint: str, health: MemberHealth | None, *, looks_for_events: bool) -> KeyReading:
+    def _count_at(self, endpoint: str, health: MemberHealth | None, *, refresh_event_prefixes: bool) -> KeyReading:
         with closing(self.connector.connect(endpoint)) as member:
-            event_prefixes = self._events_below
-            if event_prefixes is None or looks_for_events:
-                event_prefixes = self._events_below = frozenset(self._find_events(member)) | (
+            event_prefixes = self._event_prefixes
+            if event_prefixes is None or refresh_event_prefixes:
+                event_prefixes = self._event_prefixes = frozenset(self._find_event_prefixes(member)) | (
                     event_prefixes or frozenset()
                 )
             started = self.clock.monotonic()
@@ -78,19 +80,19 @@ class KeyCounter:
             seconds=self.clock.monotonic() - started,
             applied_index=health.raft_applied_index if health is not None else None,
             events=events,
-            events_below=event_prefixes,
+            event_prefixes=event_prefixes,
         )
 
     def _count_prefixes(self, member: EtcdMember, prefixes: Iterable[bytes]) -> int:
         return sum(member.count_keys(prefix=prefix, deadline=self.deadline).keys for prefix in prefixes)
 
-    def _find_events(self, member: EtcdMember) -> Iterator[bytes]:
+    def _find_event_prefixes(self, member: EtcdMember) -> Iterator[bytes]:
         """Yield the event key prefix of each Kubernetes cluster that is stored in etcd.
 
         A cluster can use any prefix, so this inspects the first key under each prefix.
         """
         since = b""
-        for _ in range(_MOST_PREFIXES):
+        for _ in range(_MAX_PREFIXES):
             key = member.first_key(since=since, deadline=self.deadline)
             if key is None:
                 return
@@ -105,5 +107,5 @@ def _rank(health: MemberHealth | None) -> int:
     """Return a sort key that puts reachable followers first, then the leader, then all other members."""
     if health is None:
         return len(_COUNTING_ORDER)
-    is_usable = health.answers and health.role in _COUNTING_ORDER
+    is_usable = health.is_reachable and health.role in _COUNTING_ORDER
     return _COUNTING_ORDER.index(health.role) if is_usable else len(_COUNTING_ORDER) + 1

@@ -24,27 +24,27 @@ from urllib.parse import urlsplit
 from etcd_dr.domain.cluster import Member, MemberList
 from etcd_dr.domain.members.cluster_view import ClusterView, ListedMember
 from etcd_dr.domain.members.observation import (
-    NOT_ASKED,
-    Answer,
+    NOT_PROBED,
     Certificate,
     CertificateRole,
     EndpointObservation,
     HttpProbe,
     Observation,
     PeerCertificate,
+    ProbeResult,
 )
-from etcd_dr.domain.members.urls import is_loopback, same_place
+from etcd_dr.domain.members.urls import is_loopback, same_host_port
 from etcd_dr.errors import EtcdDrError, Failure, MemberTimeout
 from etcd_dr.ports.context import Clock
 from etcd_dr.ports.etcd import EtcdConnector, EtcdMember, MemberProbe
 from etcd_dr.workflows.health.observe_members import read_with_quorum
 from etcd_dr.workflows.lanes import Lane, Lanes
 
-_LEAST_SECONDS = 0.1
+_MIN_TIMEOUT_SECONDS = 0.1
 _GRACE_SECONDS = 0.7  # An adapter may take an extra half second to diagnose a timeout.
 _MAX_UNCONFIGURED = 16  # The member list is untrusted input, so limit the work that it can cause.
 _MAX_PEER_URLS = 32  # No real cluster has this many peers.
-_QUESTIONS = {
+_QUERIES_BY_LANE = {
     "identity": ("status", "members", "status_again"),
     "quorum": ("quorum_read", "alarms"),
 }
@@ -52,7 +52,7 @@ _QUESTIONS = {
 T = TypeVar("T")
 
 
-def _silence(deadline: float) -> Failure:
+def _timeout_failure(deadline: float) -> Failure:
     return Failure.of(MemberTimeout(f"no response within {deadline:g} s"))
 
 
@@ -74,33 +74,33 @@ class _EndpointProbe:
     is_configured: bool
     deadline: float
     lanes: dict[str, Lane] = field(default_factory=dict)
-    _answers: dict[str, Answer[Any]] = field(default_factory=dict)
+    _results: dict[str, ProbeResult[Any]] = field(default_factory=dict)
     _http: HttpProbe = field(default_factory=HttpProbe)
     _addresses: tuple[str, ...] = ()
     _member: EtcdMember | None = None
 
-    def begin(self, *, on_list: Callable[[MemberList], None]) -> None:
+    def start(self, *, on_list: Callable[[MemberList], None]) -> None:
         """Start the probe threads. One of them calls `on_list` when it receives the member list."""
         try:
             member = self._member = self.observer.connector.connect(self.endpoint)
         except EtcdDrError as error:
-            self._answers["status"] = Answer.failed(Failure.of(error))
+            self._results["status"] = ProbeResult.failed(Failure.of(error))
         else:
-            self._start("identity", lambda: self._identify(member, on_list))
-            self._start("quorum", lambda: self._test_quorum(member))
+            self._start_lane("identity", lambda: self._identify(member, on_list))
+            self._start_lane("quorum", lambda: self._test_quorum(member))
         if self.observer.probe is not None:
-            self._start("http", partial(self._visit, self.observer.probe))
+            self._start_lane("http", partial(self._probe_http, self.observer.probe))
 
-    def so_far(self) -> EndpointObservation:
+    def collect(self) -> EndpointObservation:
         """Return the results received so far, with pending requests marked as timed out."""
-        results = dict(self._answers)
-        for name, queries in _QUESTIONS.items():
+        results = dict(self._results)
+        for name, queries in _QUERIES_BY_LANE.items():
             missing = next((query for query in queries if query not in results), None)
-            if self._hangs(name) and missing is not None:
-                results[missing] = Answer.failed(_silence(self.deadline))
+            if self._is_blocked(name) and missing is not None:
+                results[missing] = ProbeResult.failed(_timeout_failure(self.deadline))
         http = self._http
-        if self._hangs("http"):
-            http = replace(http, health=Answer.failed(_silence(self.deadline)))
+        if self._is_blocked("http"):
+            http = replace(http, health=ProbeResult.failed(_timeout_failure(self.deadline)))
         observation = EndpointObservation(
             self.endpoint,
             self.is_configured,
@@ -108,29 +108,31 @@ class _EndpointProbe:
             addresses=self._addresses,
             **results,  # type: ignore[arg-type]  # The keys are names of probe result fields.
         )
-        return observation.of_one_member()
+        return observation.without_other_members()
 
     def close(self) -> None:
         """Close the connection and cancel its pending calls. This method is idempotent."""
         if self._member is not None:
             self._member.close()
 
-    def _start(self, name: str, task: Callable[[], None]) -> None:
+    def _start_lane(self, name: str, task: Callable[[], None]) -> None:
         self.lanes[name] = self.observer.lanes.start(f"{name} {self.endpoint}", task)
 
-    def _hangs(self, name: str) -> bool:
+    def _is_blocked(self, name: str) -> bool:
         lane = self.lanes.get(name)
-        return lane is not None and (lane.was_refused or not lane.is_done)
+        return lane is not None and (lane.was_rejected or not lane.is_done)
 
     def _identify(self, member: EtcdMember, on_list: Callable[[MemberList], None]) -> None:
         expires_at = self.observer.clock.monotonic() + self.deadline
-        if not self._note("status", lambda: member.status(deadline=self.deadline)).is_known:
+        if not self._run_query("status", lambda: member.status(deadline=self.deadline)).is_known:
             self._addresses = self.observer.probe.addresses(self.endpoint) if self.observer.probe is not None else ()
             return
-        members = self._note("members", lambda: member.member_list(linearizable=False, deadline=self._left(expires_at)))
+        members = self._run_query(
+            "members", lambda: member.member_list(linearizable=False, deadline=self._remaining_seconds(expires_at))
+        )
         if members.value is not None:
             on_list(members.value)
-        self._note("status_again", lambda: member.status(deadline=self._left(expires_at)))
+        self._run_query("status_again", lambda: member.status(deadline=self._remaining_seconds(expires_at)))
 
     def _test_quorum(self, member: EtcdMember) -> None:
         expires_at = self.observer.clock.monotonic() + self.deadline
@@ -138,30 +140,30 @@ class _EndpointProbe:
         if self.observer.options.connects_slowly:
             with suppress(EtcdDrError):  # The read below reports the same error.
                 member.status(deadline=self.deadline)
-            remaining = self._left(expires_at)
-        self._note("quorum_read", lambda: read_with_quorum(member, deadline=remaining))
+            remaining = self._remaining_seconds(expires_at)
+        self._run_query("quorum_read", lambda: read_with_quorum(member, deadline=remaining))
         if self.observer.clock.monotonic() < expires_at:
-            self._note("alarms", lambda: member.alarms(deadline=self._left(expires_at)))
+            self._run_query("alarms", lambda: member.alarms(deadline=self._remaining_seconds(expires_at)))
 
-    def _visit(self, probe: MemberProbe) -> None:
+    def _probe_http(self, probe: MemberProbe) -> None:
         page_url = self.observer.options.http_urls.get(self.endpoint)
-        result = probe.visit(page_url or self.endpoint, deadline=self.deadline)
+        result = probe.probe_http(page_url or self.endpoint, deadline=self.deadline)
         if page_url is not None:
             certificate = probe.certificate(self.endpoint, role=CertificateRole.SERVER, deadline=self.deadline)
             result = replace(result, certificate=certificate)
         self._http = result
 
-    def _note(self, query: str, task: Callable[[], T]) -> Answer[T]:
+    def _run_query(self, query: str, task: Callable[[], T]) -> ProbeResult[T]:
         started = self.observer.clock.monotonic()
         try:
-            result = Answer(task(), seconds=self.observer.clock.monotonic() - started)
+            result = ProbeResult(task(), seconds=self.observer.clock.monotonic() - started)
         except EtcdDrError as error:
-            result = Answer.failed(Failure.of(error), seconds=self.observer.clock.monotonic() - started)
-        self._answers[query] = result
+            result = ProbeResult.failed(Failure.of(error), seconds=self.observer.clock.monotonic() - started)
+        self._results[query] = result
         return result
 
-    def _left(self, expires_at: float) -> float:
-        return max(_LEAST_SECONDS, expires_at - self.observer.clock.monotonic())
+    def _remaining_seconds(self, expires_at: float) -> float:
+        return max(_MIN_TIMEOUT_SECONDS, expires_at - self.observer.clock.monotonic())
 
 
 @dataclass(slots=True)
@@ -177,7 +179,7 @@ class _PeerProbe:
     taken_at: datetime
     _members: dict[str, int] = field(default_factory=dict)
     _lanes: list[Lane] = field(default_factory=list)
-    _shown: dict[str, Answer[Certificate]] = field(default_factory=dict)
+    _certificates: dict[str, ProbeResult[Certificate]] = field(default_factory=dict)
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def add(self, members: MemberList) -> None:
@@ -188,21 +190,21 @@ class _PeerProbe:
                     is_new = url.startswith("https://") and url not in self._members
                     if is_new and len(self._members) < _MAX_PEER_URLS:
                         self._members[url] = member.id
-                        self._lanes.append(self.runner.start(f"peer {url}", partial(self._look, url)))
+                        self._lanes.append(self.runner.start(f"peer {url}", partial(self._fetch_certificate, url)))
 
-    def _look(self, url: str) -> None:
-        self._shown[url] = self.probe.certificate(url, role=CertificateRole.PEER, deadline=self.deadline)
+    def _fetch_certificate(self, url: str) -> None:
+        self._certificates[url] = self.probe.certificate(url, role=CertificateRole.PEER, deadline=self.deadline)
 
     def lanes(self) -> tuple[Lane, ...]:
         with self._lock:
             return tuple(self._lanes)
 
-    def so_far(self) -> tuple[PeerCertificate, ...]:
+    def collect(self) -> tuple[PeerCertificate, ...]:
         """Return the certificates received so far, with pending requests marked as `etcd.timeout` failures."""
-        timed_out: Answer[Certificate] = Answer.failed(_silence(self.deadline))
+        timed_out: ProbeResult[Certificate] = ProbeResult.failed(_timeout_failure(self.deadline))
         with self._lock:
             return tuple(
-                PeerCertificate(member_id, url, self._shown.get(url, timed_out), self.taken_at)
+                PeerCertificate(member_id, url, self._certificates.get(url, timed_out), self.taken_at)
                 for url, member_id in self._members.items()
             )
 
@@ -222,7 +224,7 @@ class ObserveOptions:
 
     deadline_seconds: float = 3.0
     total_seconds: float | None = None
-    asks_unconfigured: bool = True
+    probe_unconfigured: bool = True
     connects_slowly: bool = False
     http_urls: Mapping[str, str] = field(default_factory=dict)
 
@@ -244,29 +246,29 @@ class ClusterObserver:
     def __post_init__(self) -> None:
         self.lanes = Lanes(self.clock)
 
-    def observe(self, *, looks_at_peers: bool = True) -> Observation:
+    def observe(self, *, probe_peers: bool = True) -> Observation:
         """Probe the cluster and return an observation. Failures are recorded in the observation instead of raised."""
         taken_at = self.clock.now()
         started = self.clock.monotonic()
-        client_certificates = self.probe.own_certificates() if self.probe else NOT_ASKED
+        client_certificates = self.probe.local_certificates() if self.probe else NOT_PROBED
         deadline = self.options.deadline_seconds
-        peers = _PeerProbe(self.probe, self.lanes, deadline, taken_at) if self.probe and looks_at_peers else None
+        peers = _PeerProbe(self.probe, self.lanes, deadline, taken_at) if self.probe and probe_peers else None
         probes: list[_EndpointProbe] = []
         try:
-            probes += self._begin(self.connector.endpoints, peers, is_configured=True, deadline=deadline)
+            probes += self._start_probes(self.connector.endpoints, peers, is_configured=True, deadline=deadline)
             identities = [probe.lanes["identity"] for probe in probes if "identity" in probe.lanes]
             self.lanes.wait(identities, until=started + deadline + _GRACE_SECONDS)
-            unconfigured = self._unconfigured(Observation(taken_at, tuple(probe.so_far() for probe in probes)))
+            unconfigured = self._unconfigured_urls(Observation(taken_at, tuple(probe.collect() for probe in probes)))
 
             until = started + deadline
             now = self.clock.monotonic()
             remaining = min(deadline, started + (self.options.total_seconds or math.inf) - now)
-            if unconfigured and remaining > _LEAST_SECONDS:
+            if unconfigured and remaining > _MIN_TIMEOUT_SECONDS:
                 until = now + remaining
-                probes += self._begin(unconfigured, peers, is_configured=False, deadline=remaining)
+                probes += self._start_probes(unconfigured, peers, is_configured=False, deadline=remaining)
             lanes = [lane for probe in probes for lane in probe.lanes.values()]
             self.lanes.wait([*lanes, *(peers.lanes() if peers else ())], until=until + _GRACE_SECONDS)
-            endpoints = tuple(probe.so_far() for probe in probes)
+            endpoints = tuple(probe.collect() for probe in probes)
         finally:
             for probe in probes:
                 probe.close()
@@ -274,26 +276,26 @@ class ClusterObserver:
             taken_at=taken_at,
             endpoints=endpoints,
             seconds=self.clock.monotonic() - started,
-            peer_certificates=peers.so_far() if peers else (),
-            own_certificates=client_certificates,
+            peer_certificates=peers.collect() if peers else (),
+            local_certificates=client_certificates,
         )
 
-    def _begin(
+    def _start_probes(
         self, endpoints: Sequence[str], peers: _PeerProbe | None, *, is_configured: bool, deadline: float
     ) -> list[_EndpointProbe]:
         probes = [_EndpointProbe(self, endpoint, is_configured, deadline) for endpoint in endpoints]
         for probe in probes:
-            probe.begin(on_list=peers.add if peers is not None else lambda _: None)
+            probe.start(on_list=peers.add if peers is not None else lambda _: None)
         return probes
 
-    def _unconfigured(self, observation: Observation) -> list[str]:
+    def _unconfigured_urls(self, observation: Observation) -> list[str]:
         """Return a client URL for each listed member that has no endpoint, or is only reached through a gRPC proxy."""
-        if not self.options.asks_unconfigured:
+        if not self.options.probe_unconfigured:
             return []
         probed_urls = [observed.endpoint for observed in observation.endpoints]
         listed = ClusterView.of(observation).listed
-        indirect = [row for row in listed if row.seen is None or row.seen.is_proxy]
-        untried = [row for row in indirect if not row.is_out_of_reach and not _was_tried(row)]
+        indirect = [row for row in listed if row.observation is None or row.observation.is_proxy]
+        untried = [row for row in indirect if not row.is_loopback_only and not _was_tried(row)]
         urls = [reachable_url(row.member, probed_urls) for row in untried]
         return [url for url in urls if url is not None][:_MAX_UNCONFIGURED]
 
@@ -303,7 +305,7 @@ def _was_tried(row: ListedMember) -> bool:
 
     A probe through another host name does not count, because it may have failed only on a certificate name mismatch.
     """
-    return any(same_place(tried.endpoint, url) for tried in row.tried for url in row.member.client_urls)
+    return any(same_host_port(tried.endpoint, url) for tried in row.failed_endpoints for url in row.member.client_urls)
 
 
 def reachable_url(member: Member, probed_urls: Sequence[str]) -> str | None:
@@ -318,6 +320,6 @@ def reachable_url(member: Member, probed_urls: Sequence[str]) -> str | None:
         # The wildcard address is only compared, not bound.
         if parts.scheme not in ("http", "https") or parts.hostname in (None, "0.0.0.0", "::"):  # noqa: S104
             continue
-        if (are_local or not is_loopback(url)) and not any(same_place(url, other) for other in probed_urls):
+        if (are_local or not is_loopback(url)) and not any(same_host_port(url, other) for other in probed_urls):
             return url
     return None

@@ -63,14 +63,14 @@ class LiveCluster:
         """The cluster IDs reported by the configured endpoints. More than one ID indicates a problem."""
         return frozenset(member.status.cluster_id for member in self.members if member.status and member.is_configured)
 
-    def hang_up(self) -> None:
+    def close_connections(self) -> None:
         """Close all connections and cancel their calls, which unblocks any thread that is waiting for a member."""
         for connection in self.connections.values():
             connection.close()
 
 
 @dataclass(frozen=True, slots=True)
-class _Answer:
+class _MemberResponse:
     observed: ObservedMember
     member_list: MemberList | None = None
     quorum_revision: int | None = None
@@ -78,7 +78,7 @@ class _Answer:
 
 @contextmanager
 def observe_members(
-    connector: EtcdConnector, *, deadline: float, named_endpoint: str | None = None
+    connector: EtcdConnector, *, deadline: float, extra_endpoint: str | None = None
 ) -> Iterator[LiveCluster]:
     """Connect to every member and yield the observed cluster. The connections are closed when the context exits.
 
@@ -87,14 +87,14 @@ def observe_members(
     with ExitStack() as stack:
         connections: dict[str, EtcdMember] = {}
 
-        def query(endpoint: str) -> _Answer:
+        def query(endpoint: str) -> _MemberResponse:
             try:
                 member = connections[endpoint] = stack.enter_context(closing(connector.connect(endpoint)))
-                return _ask(endpoint, member, deadline=deadline)
+                return _query_member(endpoint, member, deadline=deadline)
             except EtcdError as error:
-                return _Answer(ObservedMember(endpoint, failure=Failure.of(error)))
+                return _MemberResponse(ObservedMember(endpoint, failure=Failure.of(error)))
 
-        def query_all(endpoints: Iterable[str], *, is_configured: bool) -> list[_Answer]:
+        def query_all(endpoints: Iterable[str], *, is_configured: bool) -> list[_MemberResponse]:
             with ThreadPoolExecutor(_PARALLEL_MEMBERS, thread_name_prefix="observe") as pool:
                 responses = list(pool.map(query, dict.fromkeys(endpoints)))
             return [
@@ -102,7 +102,7 @@ def observe_members(
                 for response in responses
             ]
 
-        extra_endpoints = [named_endpoint] if named_endpoint else []
+        extra_endpoints = [extra_endpoint] if extra_endpoint else []
         responses = query_all([*extra_endpoints, *connector.endpoints], is_configured=True)
         with_list = [response for response in responses if response.member_list is not None]
         # A member that has a leader has the most recent member list.
@@ -112,12 +112,13 @@ def observe_members(
             if response.observed.status is not None and response.observed.status.leader_id
         ]
         member_list = next((response.member_list for response in [*with_leader, *with_list]), None)
-        responses += query_all(_undiscovered(member_list, responses), is_configured=False)
+        responses += query_all(_undiscovered_endpoints(member_list, responses), is_configured=False)
         quorum_revision = min(
             (response.quorum_revision for response in responses if response.quorum_revision is not None), default=None
         )
         members = [
-            _caught_up(response.observed, quorum_revision, connections, deadline=deadline) for response in responses
+            _refresh_if_lagging(response.observed, quorum_revision, connections, deadline=deadline)
+            for response in responses
         ]
         if member_list is not None:
             members = [
@@ -127,7 +128,7 @@ def observe_members(
         yield LiveCluster(tuple(members), member_list, quorum_revision, connections)
 
 
-def _ask(endpoint: str, member: EtcdMember, *, deadline: float) -> _Answer:
+def _query_member(endpoint: str, member: EtcdMember, *, deadline: float) -> _MemberResponse:
     """Query a member's revision, status and member list. Raises EtcdError on failure.
 
     A denied read shows that the cluster has quorum (see `domain/members/quorum.py`), but is still raised. A user who
@@ -144,9 +145,9 @@ def _ask(endpoint: str, member: EtcdMember, *, deadline: float) -> _Answer:
     status = member.status(deadline=deadline)
     observed = ObservedMember(endpoint, status, revision=max(status.revision, read_revision or 0))
     if status.via_proxy:
-        return _Answer(observed.as_proxy(), _list_through_proxy(member, deadline=deadline), read_revision)
+        return _MemberResponse(observed.as_proxy(), _list_through_proxy(member, deadline=deadline), read_revision)
     member_list = None if status.is_learner else member.member_list(linearizable=False, deadline=deadline)
-    return _Answer(observed, member_list, read_revision)
+    return _MemberResponse(observed, member_list, read_revision)
 
 
 def _list_through_proxy(proxy: EtcdMember, *, deadline: float) -> MemberList | None:
@@ -157,7 +158,7 @@ def _list_through_proxy(proxy: EtcdMember, *, deadline: float) -> MemberList | N
         return None
 
 
-def _caught_up(
+def _refresh_if_lagging(
     observed: ObservedMember, quorum_revision: int | None, connections: Mapping[str, EtcdMember], *, deadline: float
 ) -> ObservedMember:
     """Refresh the status of a member that lags the quorum revision, because it may not have had time to catch up."""
@@ -172,7 +173,7 @@ def _caught_up(
     return observed.as_proxy() if observed.is_proxy else observed
 
 
-def _undiscovered(member_list: MemberList | None, responses: Sequence[_Answer]) -> Iterator[str]:
+def _undiscovered_endpoints(member_list: MemberList | None, responses: Sequence[_MemberResponse]) -> Iterator[str]:
     """Yield the first client URL of each listed member that has not responded, unless that URL was already tried."""
     responding_ids = {response.observed.id for response in responses}
     queried_endpoints = {response.observed.endpoint for response in responses}

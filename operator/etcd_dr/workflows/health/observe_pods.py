@@ -12,7 +12,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Protocol
 
-from etcd_dr.domain.members.observation import Answer
+from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.statefulset import StatefulSetReport
 from etcd_dr.errors import ApiUnreachable, EtcdDrError, Failure
 from etcd_dr.ports.context import Clock
@@ -20,10 +20,10 @@ from etcd_dr.workflows.lanes import Lanes
 
 _WAIT_SECONDS = 3.0
 _STALE_SECONDS = 120.0
-_VOLUMES_EVERY_SECONDS = 600.0
+_VOLUME_REFRESH_SECONDS = 600.0
 
 
-class ReadSet(Protocol):
+class ReadStatefulSet(Protocol):
     """A callable that reads the StatefulSet's state from the Kubernetes API. It raises EtcdDrError on failure."""
 
     def __call__(self, *, with_volumes: bool) -> StatefulSetReport: ...
@@ -32,42 +32,45 @@ class ReadSet(Protocol):
 class PodsObserver:
     """Reads the StatefulSet in a background thread, for one health check round at a time."""
 
-    def __init__(self, read: ReadSet, clock: Clock, *, wait_seconds: float = _WAIT_SECONDS) -> None:
+    def __init__(self, read: ReadStatefulSet, clock: Clock, *, wait_seconds: float = _WAIT_SECONDS) -> None:
         self._read = read
         self._clock = clock
         self._lanes = Lanes(clock)
         self._wait_seconds = wait_seconds
-        self._newest: tuple[float, Answer[StatefulSetReport]] | None = None
-        self._whole: tuple[float, StatefulSetReport] | None = None
+        self._last_result: tuple[float, ProbeResult[StatefulSetReport]] | None = None
+        self._last_full_report: tuple[float, StatefulSetReport] | None = None
 
-    def begin(self) -> Callable[[], Answer[StatefulSetReport]]:
+    def start(self) -> Callable[[], ProbeResult[StatefulSetReport]]:
         """Start reading the StatefulSet, and return a function that waits for the result."""
-        lane = self._lanes.start("statefulset", self._ask)
+        lane = self._lanes.start("statefulset", self._refresh)
         until = self._clock.monotonic() + self._wait_seconds
 
-        def wait_for_result() -> Answer[StatefulSetReport]:
+        def wait_for_result() -> ProbeResult[StatefulSetReport]:
             self._lanes.wait([lane], until=until)
-            if self._newest is not None and self._clock.monotonic() - self._newest[0] < _STALE_SECONDS:
-                return self._newest[1]
-            return Answer.failed(
+            if self._last_result is not None and self._clock.monotonic() - self._last_result[0] < _STALE_SECONDS:
+                return self._last_result[1]
+            return ProbeResult.failed(
                 Failure(ApiUnreachable.code, f"the Kubernetes API did not respond within {self._wait_seconds:g} s")
             )
 
         return wait_for_result
 
-    def _ask(self) -> None:
+    def _refresh(self) -> None:
         try:
-            result = Answer(self._report())
+            result = ProbeResult(self._read_report())
         except EtcdDrError as error:
-            result = Answer.failed(Failure.of(error))
-        self._newest = self._clock.monotonic(), result
+            result = ProbeResult.failed(Failure.of(error))
+        self._last_result = self._clock.monotonic(), result
 
-    def _report(self) -> StatefulSetReport:
-        if self._whole is not None and self._clock.monotonic() - self._whole[0] < _VOLUMES_EVERY_SECONDS:
+    def _read_report(self) -> StatefulSetReport:
+        if (
+            self._last_full_report is not None
+            and self._clock.monotonic() - self._last_full_report[0] < _VOLUME_REFRESH_SECONDS
+        ):
             report = self._read(with_volumes=False)
-            earlier = self._whole[1]
+            earlier = self._last_full_report[1]
             if report.claims == earlier.claims:
                 return replace(report, volumes=earlier.volumes)
         report = self._read(with_volumes=True)
-        self._whole = self._clock.monotonic(), report
+        self._last_full_report = self._clock.monotonic(), report
         return report

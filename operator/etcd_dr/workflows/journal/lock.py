@@ -6,15 +6,15 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.records import canonical_json
-from etcd_dr.domain.recovery.journal import MAX_LOCK_BYTES, RecoveryLock, parse
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.recovery.journal import MAX_LOCK_BYTES, RecoveryLock, parse_recovery_record
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import ObjectExists, ObjectLocked, ObjectMissing, RecoveryLocked, StoreDenied
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
 
 
 @dataclass(frozen=True, slots=True)
-class HeldLock:
+class AcquiredRecoveryLock:
     """The result of acquiring the recovery lock.
 
     `is_atomic` is False if the store lacks conditional writes, so the lock may not be exclusive. `taken_from` is the
@@ -22,7 +22,7 @@ class HeldLock:
     """
 
     lock: RecoveryLock
-    is_certain: bool
+    is_atomic: bool
     taken_from: RecoveryLock | None = None
     is_new: bool = False
 
@@ -36,13 +36,13 @@ def read_lock(archive: Archive) -> RecoveryLock | None:
     store = archive.store
     key = lock_key(archive.layout)
     try:
-        lock = parse(RecoveryLock, store.get(key, limit_bytes=MAX_LOCK_BYTES), subject=store.url(key))
+        lock = parse_recovery_record(RecoveryLock, store.get(key, limit_bytes=MAX_LOCK_BYTES), subject=store.url(key))
     except ObjectMissing:
         return None
     return lock if lock.released_at is None else None
 
 
-def acquire_lock(archive: Archive, requested: RecoveryLock, *, take_over: bool = False) -> HeldLock:
+def acquire_lock(archive: Archive, requested: RecoveryLock, *, take_over: bool = False) -> AcquiredRecoveryLock:
     """Acquire the recovery lock, or return it if the caller already holds it.
 
     The holder is identified by user and state directory. Another holder's lock can be taken only for the same recovery,
@@ -54,14 +54,14 @@ def acquire_lock(archive: Archive, requested: RecoveryLock, *, take_over: bool =
     is_atomic = archive.store.guarantees().put_if_absent
     current = read_lock(archive)
     if current is None:
-        _put_first(archive, requested)
-        return HeldLock(requested, is_atomic, is_new=True)
+        _create_lock(archive, requested)
+        return AcquiredRecoveryLock(requested, is_atomic, is_new=True)
     if (current.recovery_id, current.by, current.place) == (requested.recovery_id, requested.by, requested.place):
-        return HeldLock(current, is_atomic)
+        return AcquiredRecoveryLock(current, is_atomic)
     if current.recovery_id != requested.recovery_id or not take_over:
-        raise _locked(archive, current, requested)
+        raise _locked_error(archive, current, requested)
     archive.store.put(lock_key(archive.layout), canonical_json(requested), if_absent=False)
-    return HeldLock(requested, is_atomic, taken_from=current)
+    return AcquiredRecoveryLock(requested, is_atomic, taken_from=current)
 
 
 def release_lock(archive: Archive, recovery_id: str) -> bool:
@@ -81,7 +81,7 @@ def release_lock(archive: Archive, recovery_id: str) -> bool:
     return True
 
 
-def _put_first(archive: Archive, requested: RecoveryLock) -> None:
+def _create_lock(archive: Archive, requested: RecoveryLock) -> None:
     """Create the lock object, or overwrite a released lock. Raises RecoveryLocked if another writer wins the race."""
     store = archive.store
     key = lock_key(archive.layout)
@@ -93,7 +93,7 @@ def _put_first(archive: Archive, requested: RecoveryLock) -> None:
         if current == requested:
             return  # An earlier attempt succeeded, but its response was lost.
         if current is not None:
-            raise _locked(archive, current, requested) from error
+            raise _locked_error(archive, current, requested) from error
         store.put(key, body, if_absent=False)
     current = read_lock(archive)
     if current != requested:
@@ -103,10 +103,10 @@ def _put_first(archive: Archive, requested: RecoveryLock) -> None:
                 subject=store.url(key),
                 next_step="Try again.",
             )
-        raise _locked(archive, current, requested)
+        raise _locked_error(archive, current, requested)
 
 
-def _locked(archive: Archive, current: RecoveryLock, requested: RecoveryLock) -> RecoveryLocked:
+def _locked_error(archive: Archive, current: RecoveryLock, requested: RecoveryLock) -> RecoveryLocked:
     since = current.since.strftime("%Y-%m-%d %H:%M:%S UTC")
     if current.recovery_id == requested.recovery_id:
         next_step = hint(
@@ -131,6 +131,6 @@ def _locked(archive: Archive, current: RecoveryLock, requested: RecoveryLock) ->
             "recovery_id": current.recovery_id,
             "by": current.by,
             "place": current.place,
-            "since": exact_time_document(current.since),
+            "since": format_rfc3339_exact(current.since),
         },
     )

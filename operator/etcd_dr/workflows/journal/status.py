@@ -10,16 +10,16 @@ from contextlib import suppress
 from datetime import datetime, timedelta
 
 from etcd_dr.domain.clock_skew import time_since
-from etcd_dr.domain.members.observation import Answer
+from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.recovery.journal import (
     JournalProgress,
     RecoveryLock,
     RecoveryState,
-    damaged,
     is_recovery_id,
+    journal_damaged_error,
 )
-from etcd_dr.domain.recovery.status import RecoveryStatus, WatchedRecovery, WatchedState
-from etcd_dr.domain.snapshots.catalogue import RecoveredSnapshot
+from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState, RecoveryStatus
+from etcd_dr.domain.snapshots.catalog import RecoveredSnapshot
 from etcd_dr.errors import (
     EtcdDrError,
     Failure,
@@ -32,19 +32,19 @@ from etcd_dr.errors import (
     StoreError,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.machine import JournalStore
+from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.journal.lock import lock_key, read_lock
-from etcd_dr.workflows.journal.store import StoreJournal, known_plan
+from etcd_dr.workflows.journal.store import StoreJournal, require_plan
 
-REPORTED_FOR = timedelta(days=1)
-_NEWEST = 3
-_MOST_RECOVERIES = 10
+REPORTING_PERIOD = timedelta(days=1)
+_MAX_RECENT_RECOVERIES = 3
+_MAX_SEARCHED_RECOVERIES = 10
 """The number of recent recoveries to search for a successful restore."""
-_MOST_ENTRIES = 2_000
+_MAX_JOURNAL_ENTRIES = 2_000
 
 
-def only_unfinished(journal: JournalStore, id_prefix: str | None, *, lock: RecoveryLock | None = None) -> str | None:
+def select_recovery_id(journal: JournalStore, id_prefix: str | None, *, lock: RecoveryLock | None = None) -> str | None:
     """Return the recovery ID that matches `id_prefix`, or by default the ID of the only unfinished recovery.
 
     A prefix without a unique match is returned unchanged. If no journal is unfinished, the recovery that holds `lock`
@@ -65,7 +65,7 @@ def only_unfinished(journal: JournalStore, id_prefix: str | None, *, lock: Recov
     if not recovery_ids:
         raise RecoveryError(
             "no recoveries found",
-            subject=journal.place,
+            subject=journal.location,
             next_step=hint(
                 "A recovery that was started with --without-store is visible only on the machine that started it. "
                 "To start a recovery, run:",
@@ -76,7 +76,7 @@ def only_unfinished(journal: JournalStore, id_prefix: str | None, *, lock: Recov
         return None
     raise RecoveryError(
         f"{len(unfinished)} of {len(recovery_ids)} recoveries are unfinished: {', '.join(unfinished)}",
-        subject=journal.place,
+        subject=journal.location,
         next_step=hint("Specify a recovery ID. To list the recoveries, run:", ShellCommand("etcd-dr recover status")),
     )
 
@@ -84,21 +84,21 @@ def only_unfinished(journal: JournalStore, id_prefix: str | None, *, lock: Recov
 def _is_unfinished(journal: JournalStore, recovery_id: str) -> bool:
     """Return whether a recovery is unfinished. A damaged journal counts as unfinished, so that the user sees it."""
     try:
-        return not JournalProgress.of(journal.entries(recovery_id)).state.is_over
+        return not JournalProgress.of(journal.entries(recovery_id)).state.is_terminal
     except JournalDamaged:
         return True
 
 
 def read_recovery(recovery_id: str, journal: JournalStore, *, archive: Archive | None) -> RecoveryStatus:
     """Return a recovery's status. Raises RecoveryError if it is unknown, JournalDamaged or StoreError."""
-    plan = known_plan(recovery_id, journal)
+    plan = require_plan(recovery_id, journal)
     entries = journal.entries(recovery_id)
-    return RecoveryStatus.of(plan, entries, lag=journal.lag, lock=_lock(archive))
+    return RecoveryStatus.of(plan, entries, lag=journal.lag, lock=_try_read_lock(archive))
 
 
 def read_recoveries(journal: JournalStore, *, archive: Archive | None) -> tuple[RecoveryStatus, ...]:
     """Return the status of every recovery, oldest first, skipping recoveries with damaged journals."""
-    lock = _lock(archive)
+    lock = _try_read_lock(archive)
     statuses = []
     for recovery_id in journal.recovery_ids():
         try:
@@ -111,32 +111,32 @@ def read_recoveries(journal: JournalStore, *, archive: Archive | None) -> tuple[
     return tuple(statuses)
 
 
-def last_recovered(journal: StoreJournal) -> RecoveredSnapshot | None:
+def last_restored_snapshot(journal: StoreJournal) -> RecoveredSnapshot | None:
     """Return the snapshot used by the most recent successful restore, or None if no restore is found.
 
     Damaged and untrusted journals are skipped. Raises StoreError.
     """
-    for recovery_id in reversed(journal.recovery_ids()[-_MOST_RECOVERIES:]):
+    for recovery_id in reversed(journal.recovery_ids()[-_MAX_SEARCHED_RECOVERIES:]):
         with suppress(JournalDamaged, ManifestInvalid, ManifestVersionUnknown, RecoveryNotVouched, ObjectMissing):
             entries = journal.entries(recovery_id)
             progress = JournalProgress.of(entries)
-            if progress.state is not RecoveryState.FINISHED or progress.ended_at is None:
+            if progress.state is not RecoveryState.FINISHED or progress.finished_at is None:
                 continue
-            source = known_plan(recovery_id, journal).source
-            journal.need_vouched(recovery_id, [0, *(entry.number for entry in entries)])
+            source = require_plan(recovery_id, journal).source
+            journal.require_trusted(recovery_id, [0, *(entry.number for entry in entries)])
             if source is not None and source.kind == "snapshot":
-                return RecoveredSnapshot(source.name, progress.ended_at)
+                return RecoveredSnapshot(source.name, progress.finished_at)
     return None
 
 
-def _lock(archive: Archive | None) -> RecoveryLock | None:
+def _try_read_lock(archive: Archive | None) -> RecoveryLock | None:
     try:
         return read_lock(archive) if archive is not None else None
     except StoreError:
         return None
 
 
-class RecoveryWatch:
+class RecoveryMonitor:
     """Tracks a cluster's current recovery by polling the store. Can be called from any thread.
 
     The current recovery is the lock holder, or else the newest recovery with a journal. Completed recoveries are
@@ -147,77 +147,77 @@ class RecoveryWatch:
     def __init__(self, archive: Archive) -> None:
         self._archive = archive
         self._layout = archive.layout
-        self._journal = StoreJournal(archive, most_entries=_MOST_ENTRIES)
-        self._over: WatchedRecovery | None = None
-        self._looked_through: Sequence[str] = ()
+        self._journal = StoreJournal(archive, max_entries=_MAX_JOURNAL_ENTRIES)
+        self._completed: MonitoredRecovery | None = None
+        self._searched_ids: Sequence[str] = ()
         self.recovered: RecoveredSnapshot | None = None
         """The snapshot used by the last successful restore. It is updated only while no recovery is in progress."""
 
-    def look(self, *, now: datetime) -> Answer[WatchedRecovery]:
+    def poll(self, *, now: datetime) -> ProbeResult[MonitoredRecovery]:
         """Return the progress of the current recovery, or an empty result if there is nothing to report."""
         try:
-            recovery = self._find()
+            recovery = self._find_current()
         except EtcdDrError as error:
-            return Answer.failed(Failure.of(error))
+            return ProbeResult.failed(Failure.of(error))
         if recovery is None:
-            return Answer(None)
+            return ProbeResult(None)
         age = time_since(recovery.changed_at, now=now)
-        if _is_past(recovery) and (age is None or age > REPORTED_FOR):
-            return Answer(None)
-        return Answer(recovery)
+        if _is_inactive(recovery) and (age is None or age > REPORTING_PERIOD):
+            return ProbeResult(None)
+        return ProbeResult(recovery)
 
-    def _find(self) -> WatchedRecovery | None:
+    def _find_current(self) -> MonitoredRecovery | None:
         try:
-            lock = self._lock()
+            lock = self._read_valid_lock()
         except (JournalDamaged, ManifestInvalid) as error:
-            return self._damaged("", lock_key(self._layout), error)
+            return self._damaged_recovery("", lock_key(self._layout), error)
         if lock is not None:
-            return self._read(lock.recovery_id, lock) or WatchedRecovery.only_locked(lock)
+            return self._read(lock.recovery_id, lock) or MonitoredRecovery.from_lock(lock)
 
         recovery_ids = self._journal.recovery_ids()
-        for recovery_id in reversed(recovery_ids[-_NEWEST:]):
+        for recovery_id in reversed(recovery_ids[-_MAX_RECENT_RECOVERIES:]):
             recovery = self._read(recovery_id, None)
             if recovery is None:
                 continue
-            if recovery_ids != self._looked_through and _is_past(recovery):
-                self.recovered = last_recovered(self._journal)
-                self._looked_through = recovery_ids  # Set last, so that a failed search is retried.
+            if recovery_ids != self._searched_ids and _is_inactive(recovery):
+                self.recovered = last_restored_snapshot(self._journal)
+                self._searched_ids = recovery_ids  # Set last, so that a failed search is retried.
             return recovery
         return None
 
-    def _lock(self) -> RecoveryLock | None:
+    def _read_valid_lock(self) -> RecoveryLock | None:
         lock = read_lock(self._archive)
         if lock is not None and not is_recovery_id(lock.recovery_id):
-            raise damaged(
+            raise journal_damaged_error(
                 "the lock does not contain a valid recovery ID", subject=self._archive.store.url(lock_key(self._layout))
             )
         return lock
 
-    def _read(self, recovery_id: str, lock: RecoveryLock | None) -> WatchedRecovery | None:
+    def _read(self, recovery_id: str, lock: RecoveryLock | None) -> MonitoredRecovery | None:
         """Return a recovery's progress, or None if it has no journal."""
-        if lock is None and self._over is not None and self._over.recovery_id == recovery_id:
-            return self._over
+        if lock is None and self._completed is not None and self._completed.recovery_id == recovery_id:
+            return self._completed
         try:
             entries = self._journal.entries(recovery_id)
         except ObjectMissing:
             return None  # The journal is being deleted.
         except (JournalDamaged, ManifestInvalid) as error:
-            return self._damaged(recovery_id, f"{self._layout.recoveries}{recovery_id}/", error)
+            return self._damaged_recovery(recovery_id, f"{self._layout.recoveries}{recovery_id}/", error)
         if not entries:
             return None
-        recovery = WatchedRecovery.of(entries, lock=lock)
+        recovery = MonitoredRecovery.of(entries, lock=lock)
         if recovery.state.is_over:
-            self._over = recovery
+            self._completed = recovery
         return recovery
 
-    def _damaged(self, recovery_id: str, key: str, error: EtcdDrError) -> WatchedRecovery | None:
+    def _damaged_recovery(self, recovery_id: str, key: str, error: EtcdDrError) -> MonitoredRecovery | None:
         modified_times = [stored.modified_at for stored in self._archive.store.list(key)]
         return (
-            WatchedRecovery.damaged(recovery_id, changed_at=max(modified_times), why=error.message)
+            MonitoredRecovery.damaged(recovery_id, changed_at=max(modified_times), reason=error.message)
             if modified_times
             else None
         )
 
 
-def _is_past(recovery: WatchedRecovery) -> bool:
-    return recovery.state.is_over or recovery.state is WatchedState.DAMAGED
+def _is_inactive(recovery: MonitoredRecovery) -> bool:
+    return recovery.state.is_over or recovery.state is MonitoredRecoveryState.DAMAGED

@@ -23,22 +23,22 @@ from etcd_dr.domain.recovery.journal import (
     MAX_ENTRY_BYTES,
     MAX_PLAN_BYTES,
     EntryKind,
-    Facts,
     JournalEntry,
     JournalProgress,
-    Kept,
-    checked_entries,
-    common_length,
-    damaged,
+    StepFacts,
+    _RecordT,
+    common_prefix_length,
     entry_name,
     entry_number,
     is_recovery_id,
     is_report_name,
-    parse,
+    journal_damaged_error,
+    parse_recovery_record,
+    validate_entries,
 )
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.steps import Step
-from etcd_dr.domain.signatures import SignedRecord, Vouching
+from etcd_dr.domain.signatures import SignatureCheck, SignedRecord
 from etcd_dr.errors import (
     Busy,
     JournalDamaged,
@@ -51,15 +51,15 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Level
-from etcd_dr.ports.machine import JournalStore
+from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.workflows.archive import Archive
 
-_FIRST_RETRY_SECONDS = 5.0
-_LAST_RETRY_SECONDS = 120.0
+_INITIAL_BACKOFF_SECONDS = 5.0
+_MAX_BACKOFF_SECONDS = 120.0
 _PARALLEL_READS = 8
-_LEVELS: dict[EntryKind, Level] = {EntryKind.FAILED: "error", EntryKind.STOPPED: "warning"}
-NeedVouched = Callable[[str, Sequence[int]], None]
+_LOG_LEVELS: dict[EntryKind, Level] = {EntryKind.FAILED: "error", EntryKind.STOPPED: "warning"}
+RequireTrusted = Callable[[str, Sequence[int]], None]
 OnEntry = Callable[[JournalEntry], object]
 
 
@@ -72,65 +72,65 @@ class MirroredJournal:
 
     def __init__(
         self,
-        here: JournalStore,
+        local: JournalStore,
         mirror: JournalStore,
         context: Context,
         *,
-        only_reads: bool = False,
-        need_vouched: NeedVouched = lambda _id, _numbers: None,
+        read_only: bool = False,
+        require_trusted: RequireTrusted = lambda _id, _numbers: None,
     ) -> None:
-        self._only_reads = only_reads
-        self._need_vouched = need_vouched
-        self._here = here
+        self._read_only = read_only
+        self._require_trusted = require_trusted
+        self._local = local
         self._mirror = mirror
         self._context = context
         self._mutex = threading.RLock()
-        self._missing: list[JournalEntry] = []
-        self._retry_seconds = _FIRST_RETRY_SECONDS
-        self._quiet_until: float | None = None
+        self._unmirrored: list[JournalEntry] = []
+        self._backoff_seconds = _INITIAL_BACKOFF_SECONDS
+        self._retry_at: float | None = None
 
     @property
-    def place(self) -> str:
-        return f"{self._here.place}, mirrored to {self._mirror.place}"
+    def location(self) -> str:
+        return f"{self._local.location}, mirrored to {self._mirror.location}"
 
     @property
     def lag(self) -> int:
-        return len(self._missing)
+        return len(self._unmirrored)
 
     def create(self, plan: Plan) -> None:
         self._mirror.create(plan)
-        self._here.create(plan)
+        self._local.create(plan)
 
     def append(self, entry: JournalEntry) -> None:
         """Save the entry locally and try to mirror it. Raises Busy if either journal has a conflicting entry."""
         with self._mutex:
-            self._here.append(entry)
-            self._missing.append(entry)
-            if self._quiet_until is None or self._context.clock.monotonic() >= self._quiet_until:
+            self._local.append(entry)
+            self._unmirrored.append(entry)
+            if self._retry_at is None or self._context.clock.monotonic() >= self._retry_at:
                 self.catch_up()
 
     def catch_up(self) -> int:
         """Try to mirror all pending entries, and return the number that remain. Raises Busy on a conflict."""
         with self._mutex:
             try:
-                while self._missing:
-                    self._mirror.append(self._missing[0])
-                    self._missing.pop(0)
+                while self._unmirrored:
+                    self._mirror.append(self._unmirrored[0])
+                    self._unmirrored.pop(0)
             except StoreError as error:
-                self._leave_alone(error)
+                self._back_off(error)
             else:
-                self._quiet_until = None
-                self._retry_seconds = _FIRST_RETRY_SECONDS
-            return len(self._missing)
+                self._retry_at = None
+                self._backoff_seconds = _INITIAL_BACKOFF_SECONDS
+            return len(self._unmirrored)
 
     def plan(self, recovery_id: str) -> Plan | None:
         """Return the local plan, or fetch it from the mirror if there is no local copy."""
-        plan = self._here.plan(recovery_id)
+        plan = self._local.plan(recovery_id)
         if plan is None:
             plan = self._mirror.plan(recovery_id)
-            if plan is not None and not self._only_reads:
-                self._need_vouched(recovery_id, [0])
-                self._here.create(plan)
+            if plan is not None and not self._read_only:
+                self._require_trusted(recovery_id, [0])
+                self._local.create(plan)
         return plan
 
     def entries(self, recovery_id: str) -> tuple[JournalEntry, ...]:
@@ -139,74 +139,79 @@ class MirroredJournal:
         Raises JournalDamaged if the journals have diverged.
         """
         with self._mutex:
-            local = self._here.entries(recovery_id)
+            local = self._local.entries(recovery_id)
             try:
                 remote = self._mirror.entries(recovery_id)
             except StoreError as error:
                 if not local:
                     raise
-                self._leave_alone(error)
+                self._back_off(error)
                 return local
-            shared_count = common_length(local, remote)
+            shared_count = common_prefix_length(local, remote)
             if shared_count < min(len(local), len(remote)):
-                raise _parted(recovery_id, here=self._here.place, there=remote[shared_count], number=shared_count + 1)
-            self._missing = list(local[shared_count:])
-            if not self._only_reads:
-                self._need_vouched(recovery_id, [entry.number for entry in remote[shared_count:]])
+                raise _diverged_error(
+                    recovery_id,
+                    local_path=self._local.location,
+                    remote_entry=remote[shared_count],
+                    number=shared_count + 1,
+                )
+            self._unmirrored = list(local[shared_count:])
+            if not self._read_only:
+                self._require_trusted(recovery_id, [entry.number for entry in remote[shared_count:]])
                 for entry in remote[shared_count:]:
-                    self._here.append(entry)
+                    self._local.append(entry)
                 self.catch_up()
             return local if len(local) >= len(remote) else remote
 
     def recovery_ids(self) -> Sequence[str]:
         """Return the recovery IDs from both journals, or only the local IDs if the mirror is unavailable."""
-        ids = set(self._here.recovery_ids())
+        ids = set(self._local.recovery_ids())
         try:
             ids |= set(self._mirror.recovery_ids())
         except StoreError as error:
-            self._leave_alone(error)
+            self._back_off(error)
             if not ids:
                 raise
         return sorted(ids)
 
     def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
-        self._here.put_report(recovery_id, name, body)
+        self._local.put_report(recovery_id, name, body)
         try:
             self._mirror.put_report(recovery_id, name, body)
         except StoreError as error:
-            self._leave_alone(error)
+            self._back_off(error)
 
-    def _leave_alone(self, error: StoreError) -> None:
-        self._quiet_until = self._context.clock.monotonic() + self._retry_seconds
-        self._retry_seconds = min(2 * self._retry_seconds, _LAST_RETRY_SECONDS)
+    def _back_off(self, error: StoreError) -> None:
+        self._retry_at = self._context.clock.monotonic() + self._backoff_seconds
+        self._backoff_seconds = min(2 * self._backoff_seconds, _MAX_BACKOFF_SECONDS)
         self._context.events.emit(
             "journal.mirror_lags",
             level="warning",
-            entries=len(self._missing),
+            entries=len(self._unmirrored),
             error_code=error.code,
             reason=error.message,
         )
 
 
-def _parted(recovery_id: str, *, here: str, there: JournalEntry, number: int) -> JournalDamaged:
+def _diverged_error(recovery_id: str, *, local_path: str, remote_entry: JournalEntry, number: int) -> JournalDamaged:
     return JournalDamaged(
-        f"the local journal in {here} does not match the journal in the store. Entry {number} in the store was "
-        f"written by {there.by or 'another run'} at {there.at}",
+        f"the local journal in {local_path} does not match the journal in the store. Entry {number} in the store was "
+        f"written by {remote_entry.by or 'another run'} at {remote_entry.at}",
         subject=f"recovery {recovery_id}",
         next_step=hint(
             "The recovery was resumed on another machine or with another state directory. To use the journal in the "
             "store, resume with a new, empty state directory:",
             ShellCommand(f"etcd-dr recover resume {recovery_id} --state-dir NEW_DIRECTORY"),
         ),
-        context={"number": number, "by": there.by},
+        context={"number": number, "by": remote_entry.by},
     )
 
 
-class _JudgedEntry(NamedTuple):
+class _CachedJournalEntry(NamedTuple):
     """A journal entry and the result of checking its signature."""
 
     entry: JournalEntry
-    vouching: Vouching
+    signature_check: SignatureCheck
 
 
 class StoreJournal:
@@ -217,18 +222,18 @@ class StoreJournal:
     """
 
     def __init__(
-        self, archive: Archive, *, most_entries: int | None = None, trust_unsigned: Collection[str] = ()
+        self, archive: Archive, *, max_entries: int | None = None, trust_unsigned: Collection[str] = ()
     ) -> None:
         self._archive = archive
         self._store = archive.store
         self._layout = archive.layout
         self._cache = archive.cache
-        self._most_entries = most_entries
+        self._max_entries = max_entries
         self._trust_unsigned = trust_unsigned
-        self._doubts: dict[tuple[str, int], Vouching] = {}
+        self._untrusted: dict[tuple[str, int], SignatureCheck] = {}
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         return self._store.url(self._layout.recoveries)
 
     @property
@@ -237,11 +242,11 @@ class StoreJournal:
 
     def create(self, plan: Plan) -> None:
         key = f"{self._folder(plan.recovery_id)}plan.json"
-        self._keep(key, plan, limit_bytes=MAX_PLAN_BYTES, what="a different plan")
+        self._write_once(key, plan, limit_bytes=MAX_PLAN_BYTES, description="a different plan")
 
     def append(self, entry: JournalEntry) -> None:
         key = f"{self._folder(entry.recovery_id)}journal/{entry_name(entry.number)}"
-        self._keep(key, entry, limit_bytes=MAX_ENTRY_BYTES, what="a different journal entry")
+        self._write_once(key, entry, limit_bytes=MAX_ENTRY_BYTES, description="a different journal entry")
 
     def plan(self, recovery_id: str) -> Plan | None:
         key = f"{self._folder(recovery_id)}plan.json"
@@ -249,21 +254,21 @@ class StoreJournal:
             plan, signature_check = self._read(Plan, key, limit_bytes=MAX_PLAN_BYTES)
         except ObjectMissing:
             return None
-        self._note(signature_check, recovery_id, number=0)
+        self._remember_if_untrusted(signature_check, recovery_id, number=0)
         return plan
 
     def entries(self, recovery_id: str) -> tuple[JournalEntry, ...]:
         folder = f"{self._folder(recovery_id)}journal/"
         listing = self._store.list(folder)
         numbered = [stored for stored in listing if entry_number(stored.key.removeprefix(folder)) is not None]
-        if self._most_entries is not None and len(numbered) > self._most_entries:
-            raise damaged(
+        if self._max_entries is not None and len(numbered) > self._max_entries:
+            raise journal_damaged_error(
                 f"the journal has too many entries ({len(numbered)})",
                 subject=self._store.url(folder),
             )
         with ThreadPoolExecutor(_PARALLEL_READS, thread_name_prefix="journal") as pool:
-            entries = list(pool.map(partial(self._entry, recovery_id), numbered))
-        return checked_entries(entries, recovery_id=recovery_id, subject=self._store.url(folder))
+            entries = list(pool.map(partial(self._read_entry, recovery_id), numbered))
+        return validate_entries(entries, recovery_id=recovery_id, subject=self._store.url(folder))
 
     def recovery_ids(self) -> Sequence[str]:
         names = self._store.list_folders(self._layout.recoveries)
@@ -274,19 +279,19 @@ class StoreJournal:
             raise UsageError("invalid report name", subject=name[:80])
         self._store.put(f"{self._folder(recovery_id)}{name}", body, if_absent=False)
 
-    def need_vouched(self, recovery_id: str, numbers: Sequence[int]) -> None:
+    def require_trusted(self, recovery_id: str, numbers: Sequence[int]) -> None:
         """Raise RecoveryNotVouched if any of the given entries had no trusted signature when it was read.
 
         Entry number 0 refers to the plan.
         """
-        untrusted = [number for number in numbers if (recovery_id, number) in self._doubts]
+        untrusted = [number for number in numbers if (recovery_id, number) in self._untrusted]
         if not untrusted or recovery_id in self._trust_unsigned:
             return
         description = f"journal entry {untrusted[0]}" if untrusted[0] else "the plan"
         resume = f"etcd-dr recover resume {recovery_id}"
         raise RecoveryNotVouched(
             f"this machine has no local copy of {description}, and the copy in the store cannot be verified: "
-            f"{self._doubts[recovery_id, untrusted[0]].summary}",
+            f"{self._untrusted[recovery_id, untrusted[0]].summary}",
             subject=f"recovery {recovery_id}",
             next_step=hint(
                 "The plan and the journal determine what etcd-dr does on your nodes. Anyone with write access to "
@@ -298,21 +303,21 @@ class StoreJournal:
             ),
         )
 
-    def _read(self, kind: type[Kept], key: str, *, limit_bytes: int) -> tuple[Kept, Vouching]:
+    def _read(self, kind: type[_RecordT], key: str, *, limit_bytes: int) -> tuple[_RecordT, SignatureCheck]:
         signed = SignedRecord.of(self._store.get(key, limit_bytes=limit_bytes))
-        signature_check = self._store.signatures.judge(signed, place=self._layout.place(key))
-        return parse(kind, signed.body, subject=self._store.url(key)), signature_check
+        signature_check = self._store.signatures.verify(signed, record_path=self._layout.signing_path(key))
+        return parse_recovery_record(kind, signed.body, subject=self._store.url(key)), signature_check
 
-    def _note(self, signature_check: Vouching, recovery_id: str, *, number: int) -> None:
-        if not signature_check.is_enough:
-            self._doubts[recovery_id, number] = signature_check
+    def _remember_if_untrusted(self, signature_check: SignatureCheck, recovery_id: str, *, number: int) -> None:
+        if not signature_check.is_acceptable:
+            self._untrusted[recovery_id, number] = signature_check
 
-    def _entry(self, recovery_id: str, stored: StoreEntry) -> JournalEntry:
+    def _read_entry(self, recovery_id: str, stored: StoreEntry) -> JournalEntry:
         cached = self._cache.get(stored)
-        if not isinstance(cached, _JudgedEntry):
-            cached = _JudgedEntry(*self._read(JournalEntry, stored.key, limit_bytes=MAX_ENTRY_BYTES))
+        if not isinstance(cached, _CachedJournalEntry):
+            cached = _CachedJournalEntry(*self._read(JournalEntry, stored.key, limit_bytes=MAX_ENTRY_BYTES))
             self._cache.put(stored, cached)
-        self._note(cached.vouching, recovery_id, number=cached.entry.number)
+        self._remember_if_untrusted(cached.signature_check, recovery_id, number=cached.entry.number)
         return cached.entry
 
     def _folder(self, recovery_id: str) -> str:
@@ -324,19 +329,19 @@ class StoreJournal:
             )
         return f"{self._layout.recoveries}{recovery_id}/"
 
-    def _keep(self, key: str, record: Plan | JournalEntry, *, limit_bytes: int, what: str) -> None:
+    def _write_once(self, key: str, record: Plan | JournalEntry, *, limit_bytes: int, description: str) -> None:
         try:
             self._archive.write_once(key, record, limit_bytes=limit_bytes)
         except ObjectExists as error:
             raise Busy(
                 "this recovery was also run on another machine or with another state directory, and the store "
-                f"already contains {what}",
+                f"already contains {description}",
                 subject=self._store.url(key),
                 next_step=hint("Check the progress of the recovery:", ShellCommand("etcd-dr recover status")),
             ) from error
 
 
-class Recorder:
+class JournalRecorder:
     """A thread-safe writer for a recovery's journal that also tracks the recovery's progress.
 
     `on_entry` is called with each entry after it is stored, and must not raise.
@@ -369,7 +374,7 @@ class Recorder:
         step: Step | None = None,
         detail: str = "",
         seconds: float | None = None,
-        facts: Facts | None = None,
+        facts: StepFacts | None = None,
     ) -> JournalEntry:
         """Append an entry to the journal and return it. Raises Busy if another run already wrote that entry number."""
         with self._mutex:
@@ -389,7 +394,7 @@ class Recorder:
             self._progress = JournalProgress.of(self._entries)
         self._context.events.emit(
             f"recovery.{kind.value.replace('-', '_')}",
-            level=_LEVELS.get(kind, "info"),
+            level=_LOG_LEVELS.get(kind, "info"),
             cluster=self._plan.cluster,
             recovery=self._plan.recovery_id,
             number=entry.number,
@@ -402,12 +407,12 @@ class Recorder:
         return entry
 
 
-def known_plan(recovery_id: str, journal: JournalStore) -> Plan:
+def require_plan(recovery_id: str, journal: JournalStore) -> Plan:
     """Return the plan of a recovery. Raises RecoveryError if the recovery is unknown."""
     plan = journal.plan(recovery_id)
     if plan is None:
         raise RecoveryError(
-            f"recovery not found in {journal.place} (known recoveries: {', '.join(journal.recovery_ids()) or 'none'})",
+            f"recovery not found in {journal.location} (known recoveries: {', '.join(journal.recovery_ids()) or 'none'})",
             subject=f"recovery {recovery_id}",
             next_step=hint("List the recoveries:", ShellCommand("etcd-dr recover status")),
         )

@@ -10,7 +10,7 @@ from etcd_dr.errors import EtcdError, Failure, NodeError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane, Node, TalosFleet
 
-_NODE_SECONDS = 20.0
+_NODE_TIMEOUT_SECONDS = 20.0
 _PARALLEL_NODES = 8
 
 
@@ -22,13 +22,15 @@ def check_node_access(control_plane: ControlPlane) -> tuple[NodeAccess, ...]:
 
 def _check_node(node: Node) -> NodeAccess:
     try:
-        report = node.look(deadline=_NODE_SECONDS)
+        report = node.inspect(deadline=_NODE_TIMEOUT_SECONDS)
     except NodeError as error:
-        return NodeAccess(node.name, node.place, Failure.of(error))
+        return NodeAccess(node.name, node.location, Failure.of(error))
     if report.etcd is None:
-        failure = Failure(NodeFault.code, report.why_no_launch, hint("Check the node:", ShellCommand("etcd-dr doctor")))
-        return NodeAccess(node.name, node.place, failure)
-    return NodeAccess(node.name, node.place)
+        failure = Failure(
+            NodeFault.code, report.unknown_launch_message, hint("Check the node:", ShellCommand("etcd-dr doctor"))
+        )
+        return NodeAccess(node.name, node.location, failure)
+    return NodeAccess(node.name, node.location)
 
 
 def check_talos_access(fleet: TalosFleet) -> tuple[NodeAccess, ...]:
@@ -38,7 +40,7 @@ def check_talos_access(fleet: TalosFleet) -> tuple[NodeAccess, ...]:
         location = f"Talos API {address}"
         try:
             with closing(fleet.open(address)) as node:
-                node.version(deadline=_NODE_SECONDS)
+                node.version(deadline=_NODE_TIMEOUT_SECONDS)
         except EtcdError as error:
             return NodeAccess(address, location, Failure.of(error))
         return NodeAccess(address, location)

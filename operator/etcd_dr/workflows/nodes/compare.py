@@ -1,7 +1,7 @@
 """Compare a snapshot with the environment that it would be restored into.
 
 - Comparisons are read-only and have timeouts. A failed comparison is logged and does not prevent planning. The rules
-  that interpret the differences are in `domain/nodes/surroundings.py`.
+  that interpret the differences are in `domain/nodes/environment.py`.
 - Nodes are read concurrently. Unreachable nodes and unreadable files are skipped. A missing file is treated as matching
   the snapshot, because a recovery restores it.
 - The expected values come from the snapshot's manifest. If a key is available, companion files are decrypted for older
@@ -18,36 +18,46 @@ from pathlib import PurePosixPath
 from urllib.parse import urlsplit
 
 from etcd_dr.config.target import Target
-from etcd_dr.domain.left_behind import KubernetesLeft
-from etcd_dr.domain.nodes.keys import ACCEPTS, ENCRYPTS, SIGNS, KeyFile, NodeFiles, describe_files, read_flags
-from etcd_dr.domain.nodes.surroundings import (
-    Difference,
-    LoginInUse,
-    Machine,
-    compare_left,
+from etcd_dr.domain.nodes.environment import (
+    EnvironmentDifference,
+    LoginIdentity,
+    MachineIdentity,
     compare_login,
     compare_node_files,
-    lacking_keys,
+    compare_stale_resources,
+    missing_keys_difference,
+)
+from etcd_dr.domain.nodes.keys import (
+    ENCRYPTION_CONFIG_FLAG,
+    SIGNING_KEY_FLAG,
+    VERIFICATION_KEY_FLAG,
+    KeyFile,
+    NodeFingerprints,
+    fingerprint_node_files,
+    read_flags,
 )
 from etcd_dr.domain.snapshots.companions import CompanionFile, find_companion, parse_name
-from etcd_dr.domain.snapshots.key_files import has_usual_name, is_key_file
+from etcd_dr.domain.snapshots.key_files import has_key_file_name, is_key_file
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.stale_state import StaleKubernetesState
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError, NodeError, NodeUnreachable
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.control_plane import ControlPlane, Node, SeenNode
+from etcd_dr.ports.control_plane import ControlPlane, InspectableNode, Node
 from etcd_dr.ports.kubernetes import ListKeys
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import read_companions
 
-_LOOK_SECONDS = 10.0
-_USUAL_MANIFEST = "/etc/kubernetes/manifests/kube-apiserver.yaml"
-_LARGEST_BYTES = 1 << 20
-_SECONDS_A_FILE = 15.0
+_INSPECT_TIMEOUT_SECONDS = 10.0
+_DEFAULT_API_SERVER_MANIFEST = "/etc/kubernetes/manifests/kube-apiserver.yaml"
+_MAX_FILE_BYTES = 1 << 20
+_FILE_TIMEOUT_SECONDS = 15.0
 _PARALLEL_NODES = 8
 
 
-def find_machines(kubernetes_state: KubernetesLeft, control_plane: ControlPlane | None) -> tuple[Machine, ...]:
+def find_machines(
+    kubernetes_state: StaleKubernetesState, control_plane: ControlPlane | None
+) -> tuple[MachineIdentity, ...]:
     """Return the identities of the configured nodes, or an empty tuple if node access is not configured.
 
     The nodes are contacted for their other names and addresses only if a node in the snapshot matches no configured
@@ -55,34 +65,34 @@ def find_machines(kubernetes_state: KubernetesLeft, control_plane: ControlPlane 
     """
     if control_plane is None:
         return ()
-    machines = tuple(Machine(frozenset({node.name}), was_seen=True) for node in control_plane.nodes)
-    all_known = all(any(machine.is_that(node) for machine in machines) for node in kubernetes_state.nodes)
+    machines = tuple(MachineIdentity(frozenset({node.name}), was_inspected=True) for node in control_plane.nodes)
+    all_known = all(any(machine.matches(node) for machine in machines) for node in kubernetes_state.nodes)
     if all_known or not machines:
         return machines
     with ThreadPoolExecutor(len(machines), thread_name_prefix="machines") as pool:
-        return tuple(pool.map(_look, control_plane.nodes))
+        return tuple(pool.map(_identify_machine, control_plane.nodes))
 
 
-def _look(node: SeenNode) -> Machine:
+def _identify_machine(node: InspectableNode) -> MachineIdentity:
     try:
-        launch = node.look(deadline=_LOOK_SECONDS).etcd
+        launch = node.inspect(deadline=_INSPECT_TIMEOUT_SECONDS).etcd
     except NodeError:
         launch = None
     if launch is None:
-        return Machine(frozenset({node.name}), was_seen=False)
+        return MachineIdentity(frozenset({node.name}), was_inspected=False)
     urls = (*launch.peer_urls, *launch.client_urls)
     hosts: Iterator[str] = (host for url in urls if (host := urlsplit(url).hostname))
-    return Machine(frozenset({node.name, launch.member_name, *hosts}), was_seen=True)
+    return MachineIdentity(frozenset({node.name, launch.member_name, *hosts}), was_inspected=True)
 
 
-def describe_companions(files: Iterable[CompanionFile], context: Context) -> tuple[NodeFiles, ...]:
+def describe_companions(files: Iterable[CompanionFile], context: Context) -> tuple[NodeFingerprints, ...]:
     """Return the non-secret metadata of companion files, grouped by node. On any error, log it and return nothing."""
     by_origin: dict[str, dict[str, bytes]] = {}
     for file in files:
         origin, path = parse_name(file.name)
         by_origin.setdefault(origin, {})[path] = file.body
     try:
-        summaries = [describe_files(origin, bodies) for origin, bodies in sorted(by_origin.items())]
+        summaries = [fingerprint_node_files(origin, bodies) for origin, bodies in sorted(by_origin.items())]
     except Exception as error:  # noqa: BLE001 - optional metadata must not fail a snapshot
         context.events.emit(
             "companions.not_described", level="warning", reason=f"{type(error).__name__}: {error}"[:200]
@@ -93,7 +103,7 @@ def describe_companions(files: Iterable[CompanionFile], context: Context) -> tup
     )
 
 
-def compare_nodes(snapshot: Snapshot, environment: Surroundings) -> Iterator[Difference]:
+def compare_nodes(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterator[EnvironmentDifference]:
     """Yield the differences between the nodes' files and the snapshot's, and among the nodes. Raises Cancelled."""
     control_plane = environment.control_plane
     manifest = snapshot.manifest
@@ -101,31 +111,39 @@ def compare_nodes(snapshot: Snapshot, environment: Surroundings) -> Iterator[Dif
         return
     expected = manifest.expects.nodes if manifest.expects is not None else None
     paths = [parse_name(file.name)[1] for file in manifest.companions.files] if manifest.companions else []
-    may_use_encryption = any(map(has_usual_name, paths)) or any(ENCRYPTS in node.flags for node in expected or ())
-    files = _open(snapshot, environment) if expected is None or manifest.key_files or may_use_encryption else ()
+    may_use_encryption = any(map(has_key_file_name, paths)) or any(
+        ENCRYPTION_CONFIG_FLAG in node.flags for node in expected or ()
+    )
+    files = (
+        _try_read_companions(snapshot, environment)
+        if expected is None or manifest.key_files or may_use_encryption
+        else ()
+    )
     snapshot_nodes = describe_companions(files, environment.archive.context) if expected is None else expected
-    manifests = sorted({_USUAL_MANIFEST, *filter(_starts_api_server, paths)})
+    manifests = sorted({_DEFAULT_API_SERVER_MANIFEST, *filter(_is_api_server_manifest, paths)})
     key_files = sorted({parse_name(file.name)[1] for file in files if is_key_file(file)})
 
-    def read(node: Node) -> _Look | None:
-        return _read_node(node, then=snapshot_nodes, manifests=manifests, key_files=key_files, surroundings=environment)
+    def read(node: Node) -> _NodeFileContents | None:
+        return _read_node(
+            node, snapshot_nodes=snapshot_nodes, manifests=manifests, key_files=key_files, environment=environment
+        )
 
     with ThreadPoolExecutor(_PARALLEL_NODES, thread_name_prefix="compare") as pool:
         node_contents = [contents for contents in pool.map(read, control_plane.nodes) if contents is not None]
     environment.archive.context.raise_if_cancelled()
     yield from compare_node_files(
-        snapshot_nodes, [contents.described for contents in node_contents], snapshot_id=str(snapshot.id)
+        snapshot_nodes, [contents.summary for contents in node_contents], snapshot_id=str(snapshot.id)
     )
     for contents in node_contents:
         yield from _compare_keys(contents, files, snapshot, environment)
 
 
-def _starts_api_server(path: str) -> bool:
+def _is_api_server_manifest(path: str) -> bool:
     name = PurePosixPath(path)
     return "apiserver" in name.name and name.suffix not in (".crt", ".key", ".pem", ".conf")
 
 
-def _open(snapshot: Snapshot, environment: Surroundings) -> tuple[CompanionFile, ...]:
+def _try_read_companions(snapshot: Snapshot, environment: RestoreEnvironment) -> tuple[CompanionFile, ...]:
     """Return the snapshot's companion files, or an empty tuple if they cannot be read or decrypted."""
     companions = snapshot.manifest.companions
     if companions is None:
@@ -139,10 +157,10 @@ def _open(snapshot: Snapshot, environment: Surroundings) -> tuple[CompanionFile,
 
 
 @dataclass(frozen=True, slots=True)
-class _Look:
+class _NodeFileContents:
     """The files read from one node. `bodies` contains secrets and must not be logged."""
 
-    described: NodeFiles
+    summary: NodeFingerprints
     key_files: Sequence[str]
     bodies: Mapping[str, bytes] = field(repr=False)
 
@@ -150,26 +168,26 @@ class _Look:
 def _read_node(
     node: Node,
     *,
-    then: Sequence[NodeFiles],
+    snapshot_nodes: Sequence[NodeFingerprints],
     manifests: Sequence[str],
     key_files: Sequence[str],
-    surroundings: Surroundings,
-) -> _Look | None:
+    environment: RestoreEnvironment,
+) -> _NodeFileContents | None:
     """Read a node's API server manifests, keys and CA certificates, or return None if it is unreachable.
 
     `key_files` lists the snapshot's EncryptionConfiguration paths. They are used if the API server's flags are unknown.
     """
     bodies: dict[str, bytes] = {}
-    absent = set(surroundings.put_back.get(node.name, ()))
+    absent = set(environment.replaced_files.get(node.name, ()))
     unreadable: set[str] = set()
 
     def read(paths: Iterable[str]) -> None:
         for path in paths:
             if path in bodies or path in absent or path in unreadable:
                 continue
-            surroundings.archive.context.raise_if_cancelled()
+            environment.archive.context.raise_if_cancelled()
             try:
-                body = node.read_file(path, limit_bytes=_LARGEST_BYTES, deadline=_SECONDS_A_FILE)
+                body = node.read_file(path, limit_bytes=_MAX_FILE_BYTES, deadline=_FILE_TIMEOUT_SECONDS)
             except NodeUnreachable:
                 raise
             except NodeError:
@@ -180,7 +198,7 @@ def _read_node(
             else:
                 bodies[path] = body
 
-    expected = [node_files for node_files in then if node_files.node == node.name] or list(then)
+    expected = [node_files for node_files in snapshot_nodes if node_files.node == node.name] or list(snapshot_nodes)
     tokens = {file.path: file for node_files in expected for file in node_files.token_keys}
     authorities = {file.path: file for node_files in expected for file in node_files.authorities}
     try:
@@ -189,18 +207,18 @@ def _read_node(
         for body in bodies.values():
             flags |= read_flags(body)
         flags = flags or next((dict(node_files.flags) for node_files in expected if node_files.flags), {})
-        token_flags = (ACCEPTS, SIGNS) if then else (ACCEPTS,)
+        token_flags = (VERIFICATION_KEY_FLAG, SIGNING_KEY_FLAG) if snapshot_nodes else (VERIFICATION_KEY_FLAG,)
         token_paths = {*tokens, *(path for flag in token_flags for path in flags.get(flag, ()))}
-        key_files = flags.get(ENCRYPTS, ()) if flags else key_files
+        key_files = flags.get(ENCRYPTION_CONFIG_FLAG, ()) if flags else key_files
         read(sorted({*token_paths, *authorities, *key_files}))
     except NodeUnreachable:
         return None
-    summary = describe_files(node.name, bodies, token_paths=token_paths)
-    return _Look(
-        NodeFiles(
+    summary = fingerprint_node_files(node.name, bodies, token_paths=token_paths)
+    return _NodeFileContents(
+        NodeFingerprints(
             node=node.name,
-            token_keys=() if unreadable & token_paths else _with_kept(summary.token_keys, tokens, absent),
-            authorities=_with_kept(summary.authorities, authorities, absent),
+            token_keys=() if unreadable & token_paths else _with_restored_files(summary.token_keys, tokens, absent),
+            authorities=_with_restored_files(summary.authorities, authorities, absent),
             flags=flags,
         ),
         key_files,
@@ -208,18 +226,20 @@ def _read_node(
     )
 
 
-def _with_kept(current: Sequence[KeyFile], stored: Mapping[str, KeyFile], absent: Iterable[str]) -> tuple[KeyFile, ...]:
+def _with_restored_files(
+    current: Sequence[KeyFile], stored: Mapping[str, KeyFile], absent: Iterable[str]
+) -> tuple[KeyFile, ...]:
     return (*current, *(stored[path] for path in sorted(absent) if path in stored))
 
 
 def _compare_keys(
-    contents: _Look, files: Sequence[CompanionFile], snapshot: Snapshot, environment: Surroundings
-) -> Iterator[Difference]:
+    contents: _NodeFileContents, files: Sequence[CompanionFile], snapshot: Snapshot, environment: RestoreEnvironment
+) -> Iterator[EnvironmentDifference]:
     """Yield a difference for each EncryptionConfiguration on the node that lacks any of the snapshot's keys."""
     for path in contents.key_files:
         body = contents.bodies.get(path)
         list_keys = environment.list_keys
-        old = find_companion(files, node=contents.described.node, path=path) or next(filter(is_key_file, files), None)
+        old = find_companion(files, node=contents.summary.node, path=path) or next(filter(is_key_file, files), None)
         if body is None or old is None or list_keys is None:
             continue
         try:
@@ -230,17 +250,17 @@ def _compare_keys(
         available = {(key.provider, key.name, key.secret) for key in current_keys}
         missing = [key for key in old_keys if (key.provider, key.name, key.secret) not in available]
         if missing:
-            yield lacking_keys(
-                contents.described.node,
+            yield missing_keys_difference(
+                contents.summary.node,
                 path,
                 [f"{key.provider} {key.name}" for key in missing],
-                encrypted_last=missing[0] is old_keys[0],
+                includes_write_key=missing[0] is old_keys[0],
                 snapshot_id=str(snapshot.id),
             )
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Surroundings:
+class RestoreEnvironment:
     """The environment that a snapshot would be restored into.
 
     `control_plane` is None if node access is not configured. `decoder` may raise if no key is available. If
@@ -252,42 +272,46 @@ class Surroundings:
     archive: Archive
     decoder: Callable[[], Decoder]
     control_plane: ControlPlane | None = None
-    restores: bool = True
-    put_back: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    restores_database: bool = True
+    replaced_files: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     list_keys: ListKeys | None = None
-    login: LoginInUse | None = None
+    login: LoginIdentity | None = None
     """The etcd credentials in use. If None, they are derived from `target`."""
 
 
-Comparison = Callable[[Snapshot, Surroundings], Iterator[Difference]]
+EnvironmentComparison = Callable[[Snapshot, RestoreEnvironment], Iterator[EnvironmentDifference]]
 
 
-def _login(snapshot: Snapshot, environment: Surroundings) -> Iterator[Difference]:
+def _compare_authentication(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterator[EnvironmentDifference]:
     etcd = environment.target.etcd
     expects = snapshot.expects
     if etcd is not None:
         yield from compare_login(
             taken_at=snapshot.taken_at,
-            asks_for_login=snapshot.manifest.database.auth_enabled,
+            is_auth_enabled=snapshot.manifest.database.auth_enabled,
             users=expects.users if expects is not None else None,
-            login=environment.login or LoginInUse(user=etcd.username or "", has_certificate=etcd.cert is not None),
+            login=environment.login or LoginIdentity(user=etcd.username or "", has_certificate=etcd.cert is not None),
         )
 
 
-def _left(snapshot: Snapshot, environment: Surroundings) -> Iterator[Difference]:
+def _compare_kubernetes_state(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterator[EnvironmentDifference]:
     expects = snapshot.expects
     target = environment.target
     if expects is not None and expects.left is not None:
         machines = find_machines(expects.left, environment.control_plane)
         removes = target.control_plane is not None and target.etcd is not None
-        yield from compare_left(expects.left, machines, removes_addresses=removes)
+        yield from compare_stale_resources(expects.left, machines, removes_addresses=removes)
 
 
-def compare_surroundings(snapshot: Snapshot, environment: Surroundings) -> tuple[Difference, ...]:
+def compare_environment(snapshot: Snapshot, environment: RestoreEnvironment) -> tuple[EnvironmentDifference, ...]:
     """Return all differences between the snapshot and the restore environment. Raises Cancelled."""
-    differences: list[Difference] = []
+    differences: list[EnvironmentDifference] = []
     # The nodes' files matter even if the etcd data does not come from the snapshot.
-    comparisons: Sequence[Comparison] = (_login, compare_nodes, _left) if environment.restores else (compare_nodes,)
+    comparisons: Sequence[EnvironmentComparison] = (
+        (_compare_authentication, compare_nodes, _compare_kubernetes_state)
+        if environment.restores_database
+        else (compare_nodes,)
+    )
     for comparison in comparisons:
         environment.archive.context.raise_if_cancelled()
         try:

@@ -14,10 +14,10 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, replace
 
 from etcd_dr.domain.cluster import Member
-from etcd_dr.domain.members.urls import is_loopback, place_of
+from etcd_dr.domain.members.urls import is_loopback, url_host_port
 from etcd_dr.domain.nodes.discovery import (
     DiscoveredNode,
-    ListedMember,
+    MemberListEntry,
     add_members,
     hosts_of,
     routable_hosts,
@@ -35,7 +35,7 @@ _PARALLEL_LOGINS = 8
 
 
 @dataclass(frozen=True, slots=True)
-class Discovery:
+class NodeDiscoveryResult:
     """The discovered nodes, and the live member list if a member responded.
 
     `was_confirmed` is True if the user confirmed addresses that came from the store.
@@ -46,20 +46,20 @@ class Discovery:
     was_confirmed: bool = False
 
 
-def discover_from_this_host(inspector: NodeInspector, *, endpoints: Sequence[str]) -> Discovery:
+def discover_from_this_host(inspector: NodeInspector, *, endpoints: Sequence[str]) -> NodeDiscoveryResult:
     """Return this host and the other members of its cluster, without logging in to them.
 
     The result is empty if this host runs no member of the cluster at the configured `endpoints`.
     """
     local = inspector.inspect_this_host()
     if local is None or not _is_member(local, endpoints, inspector):
-        return Discovery()
+        return NodeDiscoveryResult()
     members = _live_members([local], inspector)
     nodes = add_members([local], members or inspector.members_on_disk(local))
-    return Discovery(with_unique_names(nodes), members)
+    return NodeDiscoveryResult(with_unique_names(nodes), members)
 
 
-def inspect_specified_nodes(inspector: NodeInspector, specified: Sequence[DiscoveredNode]) -> Discovery:
+def inspect_specified_nodes(inspector: NodeInspector, specified: Sequence[DiscoveredNode]) -> NodeDiscoveryResult:
     """Inspect the etcd setup of the nodes that the user specified."""
     local = inspector.inspect_this_host()
     nodes = []
@@ -68,12 +68,12 @@ def inspect_specified_nodes(inspector: NodeInspector, specified: Sequence[Discov
             nodes.append(replace(local, name=node.name, address=node.address))
         else:
             nodes.append(node)
-    return Discovery(with_unique_names(_inspect_all(nodes, inspector)))
+    return NodeDiscoveryResult(with_unique_names(_inspect_all(nodes, inspector)))
 
 
 def discover_for_recovery(
-    inspector: NodeInspector, *, endpoints: Sequence[str], stored: Sequence[ListedMember], confirm: ConfirmNodes
-) -> Discovery:
+    inspector: NodeInspector, *, endpoints: Sequence[str], stored: Sequence[MemberListEntry], confirm: ConfirmNodes
+) -> NodeDiscoveryResult:
     """Discover every node of the cluster and inspect its etcd setup.
 
     `endpoints` are the configured etcd endpoints, and `stored` is the newest snapshot's member list. Raises ConfigError
@@ -96,11 +96,11 @@ def discover_for_recovery(
     nodes = _inspect_all(nodes, inspector)
 
     if stored and not supersedes(members, stored):
-        members = _best(inspector.member_lists(nodes), stored)
+        members = _best_member_list(inspector.member_lists(nodes), stored)
         if supersedes(members, stored):
-            current = [node for node in nodes if any(map(node.runs, members))]
+            current = [node for node in nodes if any(map(node.runs_member, members))]
             nodes = _inspect_all(add_members(current, members), inspector)
-    return Discovery(with_unique_names(nodes), members, was_confirmed=bool(unconfirmed))
+    return NodeDiscoveryResult(with_unique_names(nodes), members, was_confirmed=bool(unconfirmed))
 
 
 def _is_member(local: DiscoveredNode, endpoints: Sequence[str], inspector: NodeInspector) -> bool:
@@ -108,24 +108,24 @@ def _is_member(local: DiscoveredNode, endpoints: Sequence[str], inspector: NodeI
     if not endpoints or local.setup is None:
         return True
     hosts = set(routable_hosts(endpoints))
-    local_ports = {place_of(url)[1] for url in local.setup.launch.client_urls}
-    if hosts & local.hosts or any(is_loopback(url) and place_of(url)[1] in local_ports for url in endpoints):
+    local_ports = {url_host_port(url)[1] for url in local.setup.launch.client_urls}
+    if hosts & local.hosts or any(is_loopback(url) and url_host_port(url)[1] in local_ports for url in endpoints):
         return True
     return any(hosts.intersection(hosts_of(member)) for member in inspector.members_on_disk(local))
 
 
 def _live_members(
-    nodes: Sequence[DiscoveredNode], inspector: NodeInspector, stored: Sequence[ListedMember] = ()
+    nodes: Sequence[DiscoveredNode], inspector: NodeInspector, stored: Sequence[MemberListEntry] = ()
 ) -> Sequence[Member]:
     """Return the live member list. If the local member does not respond, query the peers recorded on its disk."""
     lists = inspector.member_lists(nodes)
     if not lists and nodes:
         with_peers = add_members(nodes, inspector.members_on_disk(nodes[0]))
         lists = inspector.member_lists(with_peers) if len(with_peers) > len(nodes) else ()
-    return _best(lists, stored)
+    return _best_member_list(lists, stored)
 
 
-def _best(lists: Sequence[Sequence[Member]], stored: Sequence[ListedMember]) -> Sequence[Member]:
+def _best_member_list(lists: Sequence[Sequence[Member]], stored: Sequence[MemberListEntry]) -> Sequence[Member]:
     return max(lists, key=lambda members: (shared_member_count(stored, members), len(members)), default=())
 
 
@@ -138,8 +138,8 @@ def _inspect_all(nodes: Sequence[DiscoveredNode], inspector: NodeInspector) -> l
         return list(pool.map(lambda node: node if node.is_inspected else inspector.inspect(node), nodes))
 
 
-def _raise_if_other_cluster(nodes: Sequence[DiscoveredNode], stored: Sequence[ListedMember]) -> None:
-    if not nodes or any(node.runs(member) for node in nodes for member in stored):
+def _raise_if_other_cluster(nodes: Sequence[DiscoveredNode], stored: Sequence[MemberListEntry]) -> None:
+    if not nodes or any(node.runs_member(member) for node in nodes for member in stored):
         return
     stored_nodes = add_members([], stored)
     raise ConfigError(

@@ -21,18 +21,18 @@ from threading import Event
 from typing import Any
 
 from etcd_dr.config.connections import NodeSection
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
-from etcd_dr.domain.health.findings.evaluation import evaluate, wants_second_look, with_round
+from etcd_dr.domain.health.findings.evaluation import evaluate, should_recheck, with_health_check
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.cluster_view import listed_alarms
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer, KubernetesStatus, Observation
-from etcd_dr.domain.members.urls import place_of
+from etcd_dr.domain.members.observation import NOT_PROBED, KubernetesStatus, Observation, ProbeResult
+from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes import talos
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport
-from etcd_dr.domain.text import host_and_port
+from etcd_dr.domain.text import join_host_port
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import (
     AccessDenied,
@@ -46,33 +46,35 @@ from etcd_dr.errors import (
     UsageError,
 )
 from etcd_dr.ports.context import Clock, Pause
-from etcd_dr.ports.control_plane import ExaminedNode, PortProbe, TalosFleet, TalosNode
+from etcd_dr.ports.control_plane import DiagnosableNode, PortProbe, TalosFleet, TalosNode
 from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
-from etcd_dr.workflows.health.check_health import until_second_look
+from etcd_dr.workflows.health.check_health import seconds_until_recheck
 from etcd_dr.workflows.lanes import Lane, Lanes
 
-Question = Callable[[TalosNode, float], Any]
+TalosQuery = Callable[[TalosNode, float], Any]
 """A function that queries a Talos node, given a timeout in seconds. It raises the same errors as `TalosNode`."""
 _GRACE_SECONDS = 0.7
 _CLOSE_SECONDS = 1.0
 _LOG_LINES = 400
-_OF_A_CALL = re.compile(r"(\d{4}/\S+ \S+ )?machined[ /]")
-_FIRST_SHARE = 0.25  # Fraction of the deadline that other queries wait for the initial queries.
-_CONNECTING_SHARE = 0.1  # Fraction of the deadline that the health check waits for the node connections.
-_LATE_SHARE = 0.2  # Fraction of the deadline by which the health check may overrun.
-_API_SERVER = 6443
-_TRUSTD = 50001
-_NO_CONNECTION = (MemberUnreachable.code, TlsRefused.code)
-_MOST_WORKERS = 32
-_IN_TROUBLE = ("etcd_log", "machined_log")
-_OF_ETCD = ("status", "members", "quorum_read", "alarms")
-_QUESTIONS = tuple(
-    report_field.name for report_field in fields(TalosReport) if report_field.name not in ("address", *_OF_ETCD)
+_API_CALL_LOG_LINE = re.compile(r"(\d{4}/\S+ \S+ )?machined[ /]")
+_INITIAL_WAIT_FRACTION = 0.25  # Fraction of the deadline that other queries wait for the initial queries.
+_CONNECT_WAIT_FRACTION = 0.1  # Fraction of the deadline that the health check waits for the node connections.
+_HEALTH_GRACE_FRACTION = 0.2  # Fraction of the deadline by which the health check may overrun.
+_API_SERVER_PORT = 6443
+_TRUSTD_PORT = 50001
+_CONNECTION_ERROR_CODES = (MemberUnreachable.code, TlsRefused.code)
+_MAX_WORKER_NODES = 32
+_UNHEALTHY_ETCD_QUERIES = ("etcd_log", "machined_log")
+_HEALTH_CHECK_FIELDS = ("status", "members", "quorum_read", "alarms")
+_NODE_QUERY_FIELDS = tuple(
+    report_field.name
+    for report_field in fields(TalosReport)
+    if report_field.name not in ("address", *_HEALTH_CHECK_FIELDS)
 )
-_LANES_OF_A_NODE = 64
+_MAX_TASKS_PER_NODE = 64
 
 
-def choose_named(nodes: Sequence[NodeSection], selectors: Collection[str]) -> list[str]:
+def select_nodes(nodes: Sequence[NodeSection], selectors: Collection[str]) -> list[str]:
     """Return the names of the nodes selected by name or address. Raises UsageError for an unknown node."""
     addresses = {node.name: node.address or node.name for node in nodes}
     unknown = [selector for selector in selectors if selector not in addresses and selector not in addresses.values()]
@@ -85,16 +87,16 @@ def choose_named(nodes: Sequence[NodeSection], selectors: Collection[str]) -> li
     return [name for name, address in addresses.items() if {name, address} & set(selectors)]
 
 
-def choose_silent(
+def select_unreachable_nodes(
     nodes: Sequence[NodeSection], *, endpoints: Collection[str], names: Collection[str | None]
 ) -> list[str]:
     """Return the names of the nodes that match the given names or endpoints of unreachable members."""
-    hosts = {place_of(endpoint)[0] for endpoint in endpoints}
+    hosts = {url_host_port(endpoint)[0] for endpoint in endpoints}
     return [node.name for node in nodes if node.name in names or node.address in hosts]
 
 
 @dataclass(frozen=True, slots=True)
-class EtcdLook:
+class EtcdCheckOptions:
     """The settings for the etcd health check that accompanies a node inspection.
 
     `observe` must return within a few seconds and must not raise. If `pause` is None, the check is never repeated.
@@ -106,55 +108,55 @@ class EtcdLook:
 
 
 @dataclass(frozen=True, slots=True)
-class EtcdRounds:
+class EtcdCheckRunner:
     """Runs the etcd health checks in one thread, while other threads may call `latest`.
 
     Other queries should wait for `first_check_done`, because their load would distort the members' measured latency.
     """
 
-    look: EtcdLook
+    options: EtcdCheckOptions
     clock: Clock
     platform: str
     snapshots: SnapshotFacts | None = None
-    first_is_over: Event = field(default_factory=Event)
-    _seen: list[Observation] = field(default_factory=list)
+    first_check_done: Event = field(default_factory=Event)
+    _observations: list[Observation] = field(default_factory=list)
 
-    def ask(self, *, until: float) -> None:
+    def run(self, *, until: float) -> None:
         """Run a health check, and repeat it if necessary and possible before the monotonic time `until`."""
         try:
-            self._seen.append(self.look.observe())
+            self._observations.append(self.options.observe())
         finally:
-            self.first_is_over.set()
-        seconds = self._seen[0].seconds
-        delay = until_second_look(seconds)
+            self.first_check_done.set()
+        seconds = self._observations[0].seconds
+        delay = seconds_until_recheck(seconds)
         has_time = self.clock.monotonic() + delay + 1.5 * seconds < until
-        cluster = self.judged()
-        if self.look.pause and has_time and cluster is not None and wants_second_look(evaluate(cluster)):
+        cluster = self.latest()
+        if self.options.pause and has_time and cluster is not None and should_recheck(evaluate(cluster)):
             with suppress(Cancelled):
-                self.look.pause(delay)
-                self._seen.append(self.look.observe())
+                self.options.pause(delay)
+                self._observations.append(self.options.observe())
 
-    def judged(self) -> ClusterRound | None:
+    def latest(self) -> ClusterCheck | None:
         """Return the latest health check, with any earlier check as its history, or None if no check has finished."""
-        observations = tuple(self._seen)
+        observations = tuple(self._observations)
         if not observations:
             return None
-        return ClusterRound(
+        return ClusterCheck(
             observations[-1],
             history=observations[:-1],
-            thresholds=self.look.thresholds,
+            thresholds=self.options.thresholds,
             snapshots=self.snapshots,
             platform=self.platform,
         )
 
 
 def examine_hosts(
-    nodes: Sequence[ExaminedNode],
+    nodes: Sequence[DiagnosableNode],
     *,
     platform: str,
     clock: Clock,
     deadline: float,
-    etcd: EtcdLook | None = None,
+    etcd: EtcdCheckOptions | None = None,
     snapshots: SnapshotFacts | None = None,
     reads_logs: bool = False,
 ) -> HostsObservation:
@@ -166,9 +168,9 @@ def examine_hosts(
     taken_at = clock.now()
     until = clock.monotonic() + deadline + _GRACE_SECONDS
     reports_by_name: dict[str, NodeReport] = {}
-    health_checks = EtcdRounds(etcd, clock, platform, snapshots) if etcd is not None else None
+    health_checks = EtcdCheckRunner(etcd, clock, platform, snapshots) if etcd is not None else None
 
-    def examine(node: ExaminedNode) -> None:
+    def examine(node: DiagnosableNode) -> None:
         try:
             reports_by_name[node.name] = node.examine(reads_log=reads_logs, deadline=deadline)
         except EtcdDrError as error:
@@ -177,27 +179,27 @@ def examine_hosts(
     tasks = Lanes(clock)
     pending = [tasks.start(f"node {node.name}", partial(examine, node)) for node in nodes]
     if health_checks is not None:
-        pending.append(tasks.start("etcd", partial(health_checks.ask, until=until)))
+        pending.append(tasks.start("etcd", partial(health_checks.run, until=until)))
     try:
         tasks.wait(pending, until=until)
-        reports = tuple(reports_by_name.get(node.name) or _silent(node, deadline) for node in nodes)
-        cluster = health_checks.judged() if health_checks is not None else None
+        reports = tuple(reports_by_name.get(node.name) or _timed_out_report(node, deadline) for node in nodes)
+        cluster = health_checks.latest() if health_checks is not None else None
     finally:  # Close the connections concurrently, with a timeout in case any of them hangs.
         close_tasks = [tasks.start(f"close {node.name}", node.close) for node in nodes]
         tasks.wait(close_tasks, until=clock.monotonic() + _CLOSE_SECONDS)
     if cluster is None:
         return HostsObservation(taken_at, platform, reports, snapshots=snapshots)
-    cluster = replace(cluster, pods=Answer(HostsObservation(taken_at, platform, reports).pods))
+    cluster = replace(cluster, pods=ProbeResult(HostsObservation(taken_at, platform, reports).pods))
     members = cluster.view.members.members if cluster.view.members is not None else ()
     alarms = listed_alarms(cluster.view)
     return HostsObservation(taken_at, platform, reports, members, cluster.quorum, evaluate(cluster), alarms)
 
 
-def _silent(node: ExaminedNode, deadline: float) -> NodeReport:
+def _timed_out_report(node: DiagnosableNode, deadline: float) -> NodeReport:
     return NodeReport(node.name, failure=Failure(NodeUnreachable.code, f"no response within {deadline:g} s"))
 
 
-def _resource(kind: talos.ResourceKind, resource_id: str) -> Question:
+def _resource_query(kind: talos.ResourceKind, resource_id: str) -> TalosQuery:
     def query(node: TalosNode, timeout: float) -> Any:
         resource = node.resource(kind, resource_id, deadline=timeout)
         return resource.spec if resource is not None else None
@@ -205,30 +207,30 @@ def _resource(kind: talos.ResourceKind, resource_id: str) -> Question:
     return query
 
 
-def _resources(kind: talos.ResourceKind) -> Question:
+def _resource_list_query(kind: talos.ResourceKind) -> TalosQuery:
     return lambda node, timeout: node.resources(kind, deadline=timeout)
 
 
-def _pods(kind: talos.ResourceKind) -> Question:
+def _pod_query(kind: talos.ResourceKind) -> TalosQuery:
     before_1_3 = replace(kind, namespace="controlplane")
     return lambda node, timeout: node.resources(kind, deadline=timeout) or node.resources(before_1_3, deadline=timeout)
 
 
-def _log(service: str) -> Question:
+def _log_query(service: str) -> TalosQuery:
     return lambda node, timeout: node.logs(service, lines=_LOG_LINES, deadline=timeout)
 
 
-def _log_of_talos(node: TalosNode, timeout: float) -> str:
+def _read_machined_log(node: TalosNode, timeout: float) -> str:
     """Return the machined log without the lines about API calls.
 
     The entire log is read because API calls dominate it. The console dashboard alone makes 100 calls per minute, and
     each logs three lines (internal/pkg/dashboard, pkg/grpc/middleware).
     """
     lines = node.logs("machined", lines=-1, deadline=timeout).splitlines()
-    return "\n".join(line for line in lines if not _OF_A_CALL.match(line))
+    return "\n".join(line for line in lines if not _API_CALL_LOG_LINE.match(line))
 
 
-def _data(node: TalosNode, timeout: float) -> DataState:
+def _read_data_state(node: TalosNode, timeout: float) -> DataState:
     """Return the state of the etcd data directory. Any file counts as data, because it would block a bootstrap."""
     top = node.list_directory(talos.DATA_DIRECTORY, deadline=timeout)
     if not top:
@@ -249,26 +251,26 @@ def _data(node: TalosNode, timeout: float) -> DataState:
     )
 
 
-QUESTIONS: Mapping[str, Question] = {
+TALOS_QUERIES: Mapping[str, TalosQuery] = {
     "version": lambda node, timeout: node.version(deadline=timeout),
     "services": lambda node, timeout: node.services(deadline=timeout),
-    "machine_type": _resource(talos.MACHINE_TYPE, "machine-type"),
-    "machine_status": _resource(talos.MACHINE_STATUS, "machine"),
-    "time_status": _resource(talos.TIME_STATUS, "node"),
+    "machine_type": _resource_query(talos.MACHINE_TYPE, "machine-type"),
+    "machine_status": _resource_query(talos.MACHINE_STATUS, "machine"),
+    "time_status": _resource_query(talos.TIME_STATUS, "node"),
     "clock": lambda node, timeout: node.clock_reading(deadline=timeout),
-    "etcd_spec": _resource(talos.ETCD_SPEC, "etcd"),
-    "etcd_volume": _resource(talos.VOLUME_STATUSES, talos.ETCD_VOLUME),
-    "cluster_members": _resources(talos.CLUSTER_MEMBERS),
-    "node_statuses": _resources(talos.NODE_STATUSES),
-    "manifests": _resources(talos.MANIFEST_STATUSES),
-    "static_pods": _pods(talos.STATIC_PODS),
-    "pod_statuses": _pods(talos.STATIC_POD_STATUSES),
-    "data_directory": _data,
+    "etcd_spec": _resource_query(talos.ETCD_SPEC, "etcd"),
+    "etcd_volume": _resource_query(talos.VOLUME_STATUSES, talos.ETCD_VOLUME),
+    "cluster_members": _resource_list_query(talos.CLUSTER_MEMBERS),
+    "node_statuses": _resource_list_query(talos.NODE_STATUSES),
+    "manifests": _resource_list_query(talos.MANIFEST_STATUSES),
+    "static_pods": _pod_query(talos.STATIC_PODS),
+    "pod_statuses": _pod_query(talos.STATIC_POD_STATUSES),
+    "data_directory": _read_data_state,
     "mounts": lambda node, timeout: node.mounts(deadline=timeout),
-    "etcd_log": _log("etcd"),
-    "kubelet_log": _log("kubelet"),
-    "machined_log": _log_of_talos,
-    "controllers_log": _log("controller-runtime"),
+    "etcd_log": _log_query("etcd"),
+    "kubelet_log": _log_query("kubelet"),
+    "machined_log": _read_machined_log,
+    "controllers_log": _log_query("controller-runtime"),
     "members": lambda node, timeout: node.etcd_members(local=True, deadline=timeout),
 }
 
@@ -282,9 +284,9 @@ def examine_talos(
     deadline: float,
     open_api: Callable[[ApiAccess], ApiServer] | None = None,
     roles: tuple[str, ...] = (),
-    etcd: EtcdLook | None = None,
+    etcd: EtcdCheckOptions | None = None,
     snapshots: SnapshotFacts | None = None,
-    is_whole: bool = True,
+    is_complete: bool = True,
 ) -> TalosObservation:
     """Inspect the Talos nodes concurrently, taking little more than `deadline` seconds in total.
 
@@ -297,53 +299,55 @@ def examine_talos(
     `roles` are the client's roles in the talosconfig. `is_complete` is True if `addresses` includes all known nodes.
     Raises ConfigError.
     """
-    tasks = Lanes(clock, limit=_LANES_OF_A_NODE * (len(addresses) + 1))
+    tasks = Lanes(clock, limit=_MAX_TASKS_PER_NODE * (len(addresses) + 1))
     until = clock.monotonic() + deadline + _GRACE_SECONDS
-    health_checks = EtcdRounds(etcd, clock, "talos", snapshots) if etcd is not None else None
-    health_check_done = health_checks.first_is_over if health_checks is not None else None
+    health_checks = EtcdCheckRunner(etcd, clock, "talos", snapshots) if etcd is not None else None
+    health_check_done = health_checks.first_check_done if health_checks is not None else None
     inspections = [
-        _NodeLook(fleet.open(address), probe, clock, deadline, tasks, health_check_done) for address in addresses
+        _TalosNodeInspection(fleet.open(address), probe, clock, deadline, tasks, health_check_done)
+        for address in addresses
     ]
-    cluster = _ClusterLook(inspections, probe, open_api)
+    cluster = _TalosClusterInspection(inspections, probe, open_api)
 
-    def check_members(health_checks: EtcdRounds) -> None:
+    def check_members(health_checks: EtcdCheckRunner) -> None:
         tasks.wait(
-            (inspection.lanes[0][1] for inspection in inspections), until=until - (1 - _CONNECTING_SHARE) * deadline
+            (inspection.tasks[0][1] for inspection in inspections),
+            until=until - (1 - _CONNECT_WAIT_FRACTION) * deadline,
         )
-        health_checks.ask(until=until)
+        health_checks.run(until=until)
 
     try:
         for inspection in inspections:
             inspection.start()
-        pending = [tasks.start("kubernetes", cluster.ask_kubernetes), tasks.start("workers", cluster.find_workers)]
+        pending = [tasks.start("kubernetes", cluster.query_kubernetes), tasks.start("workers", cluster.probe_workers)]
         if health_checks is not None:
             pending.append(tasks.start("etcd", partial(check_members, health_checks)))
-        tasks.wait((task for inspection in inspections for _, task in inspection.lanes), until=until)
+        tasks.wait((task for inspection in inspections for _, task in inspection.tasks), until=until)
         tasks.wait(pending, until=until)
         if health_checks is not None:  # The health check is essential, so allow it extra time on a busy machine.
-            health_checks.first_is_over.wait(_LATE_SHARE * deadline)
-        nodes = tuple(inspection.so_far() for inspection in inspections)
-        health = health_checks.judged() if health_checks is not None else None
+            health_checks.first_check_done.wait(_HEALTH_GRACE_FRACTION * deadline)
+        nodes = tuple(inspection.report() for inspection in inspections)
+        health = health_checks.latest() if health_checks is not None else None
         if health_checks is not None and health is None:
-            timed_out = Answer[Any].failed(Failure(MemberTimeout.code, f"no response within {deadline:g} s"))
+            timed_out = ProbeResult[Any].failed(Failure(MemberTimeout.code, f"no response within {deadline:g} s"))
             nodes = tuple(replace(node, status=timed_out, members=timed_out) for node in nodes)
     finally:
         for inspection in inspections:
-            inspection.close_later()
+            inspection.close_in_background()
     observation = TalosObservation(
         clock.now(),
         nodes,
         roles,
-        is_whole,
+        is_complete,
         cluster.kubernetes,
-        tuple(sorted(cluster.silent_workers)),
+        tuple(sorted(cluster.unreachable_workers)),
         snapshots=snapshots,
     )
-    return with_round(observation, health, evaluate(health)) if health is not None else observation
+    return with_health_check(observation, health, evaluate(health)) if health is not None else observation
 
 
 @dataclass(slots=True)
-class _NodeLook:
+class _TalosNodeInspection:
     """Runs the queries for one Talos node in separate threads, and collects their results."""
 
     node: TalosNode
@@ -351,151 +355,158 @@ class _NodeLook:
     clock: Clock
     deadline: float
     runner: Lanes
-    before_the_rest: threading.Event | None = None  # Set after the first etcd health check.
-    lanes: list[tuple[str, Lane]] = field(default_factory=list)
-    ends: float = 0.0
-    _answers: dict[str, Answer[Any]] = field(default_factory=dict)
+    health_check_done: threading.Event | None = None  # Set after the first etcd health check.
+    tasks: list[tuple[str, Lane]] = field(default_factory=list)
+    expires_at: float = 0.0
+    _results: dict[str, ProbeResult[Any]] = field(default_factory=dict)
 
     @property
     def host(self) -> str:
         return TalosReport(self.node.address).host
 
     def start(self) -> None:
-        self.ends = self.clock.monotonic() + self.deadline
-        self._begin("version", partial(QUESTIONS["version"], self.node))
-        self.lanes.append(("", self.runner.start(f"questions {self.node.address}", self._ask_the_rest)))
+        self.expires_at = self.clock.monotonic() + self.deadline
+        self._start_query("version", partial(TALOS_QUERIES["version"], self.node))
+        self.tasks.append(("", self.runner.start(f"questions {self.node.address}", self._start_remaining_queries)))
 
-    def is_reached(self) -> bool:
+    def wait_for_connection(self) -> bool:
         """Wait briefly for the version query and the health check.
 
         Return False if the connection to the node failed.
         """
-        until = self.ends - (1 - _FIRST_SHARE) * self.deadline
-        for event in (self.lanes[0][1].done, self.before_the_rest):
+        until = self.expires_at - (1 - _INITIAL_WAIT_FRACTION) * self.deadline
+        for event in (self.tasks[0][1].done, self.health_check_done):
             if event is not None:
                 event.wait(max(0.0, until - self.clock.monotonic()))
-        return self._answers.get("version", NOT_ASKED).failure_code not in _NO_CONNECTION
+        return self._results.get("version", NOT_PROBED).failure_code not in _CONNECTION_ERROR_CODES
 
-    def left(self) -> float:
-        return max(0.1, self.ends - self.clock.monotonic())
+    def remaining_seconds(self) -> float:
+        return max(0.1, self.expires_at - self.clock.monotonic())
 
-    def so_far(self) -> TalosReport:
+    def report(self) -> TalosReport:
         """Return the results so far, with unfinished queries as timeouts.
 
         A connection failure applies to all queries.
         """
-        version = self._answers.get("version", NOT_ASKED)
-        if version.failure_code in _NO_CONNECTION:
-            return TalosReport(self.node.address, **dict.fromkeys(_QUESTIONS, version))
-        results = dict(self._answers)
+        version = self._results.get("version", NOT_PROBED)
+        if version.failure_code in _CONNECTION_ERROR_CODES:
+            return TalosReport(self.node.address, **dict.fromkeys(_NODE_QUERY_FIELDS, version))
+        results = dict(self._results)
         timed_out = Failure(MemberTimeout.code, f"no response within {self.deadline:g} s")
-        for name, _ in self.lanes:
+        for name, _ in self.tasks:
             if name:
-                results.setdefault(name, Answer.failed(timed_out))
+                results.setdefault(name, ProbeResult.failed(timed_out))
         return TalosReport(self.node.address, **results)
 
-    def close_later(self) -> None:
+    def close_in_background(self) -> None:
         """Close the connection without waiting for pending requests."""
         threading.Thread(target=self.node.close, name=f"close {self.node.address}", daemon=True).start()
 
-    def _ask_the_rest(self) -> None:
-        if not self.is_reached():
+    def _start_remaining_queries(self) -> None:
+        if not self.wait_for_connection():
             return
-        for name, query in self._questions():
-            self._begin(name, query)
+        for name, query in self._remaining_queries():
+            self._start_query(name, query)
 
-    def _questions(self) -> Iterator[tuple[str, Callable[[float], Any]]]:
-        yield "services", self._ask_services
-        for name in QUESTIONS:
-            if name not in ("version", "services", *_IN_TROUBLE, *_OF_ETCD):
-                yield name, partial(QUESTIONS[name], self.node)
-        yield "trustd", lambda timeout: self.probe.is_open(self.host, _TRUSTD, deadline=timeout)
-        yield "kubernetes_authority", lambda timeout: self.probe.authority(self.host, _API_SERVER, deadline=timeout)
+    def _remaining_queries(self) -> Iterator[tuple[str, Callable[[float], Any]]]:
+        yield "services", self._query_services
+        for name in TALOS_QUERIES:
+            if name not in ("version", "services", *_UNHEALTHY_ETCD_QUERIES, *_HEALTH_CHECK_FIELDS):
+                yield name, partial(TALOS_QUERIES[name], self.node)
+        yield "trustd", lambda timeout: self.probe.is_open(self.host, _TRUSTD_PORT, deadline=timeout)
+        yield (
+            "kubernetes_authority",
+            lambda timeout: self.probe.authority(self.host, _API_SERVER_PORT, deadline=timeout),
+        )
 
-    def _begin(self, name: str, query: Callable[[float], Any]) -> None:
-        task = self.runner.start(f"{name} {self.node.address}", partial(self._ask, name, query))
-        self.lanes.append((name, task))
+    def _start_query(self, name: str, query: Callable[[float], Any]) -> None:
+        task = self.runner.start(f"{name} {self.node.address}", partial(self._run_query, name, query))
+        self.tasks.append((name, task))
 
-    def _ask(self, name: str, query: Callable[[float], Any]) -> None:
+    def _run_query(self, name: str, query: Callable[[float], Any]) -> None:
         started_at = self.clock.monotonic()
         try:
-            value = query(self.left())
+            value = query(self.remaining_seconds())
         except EtcdDrError as error:
-            self._answers[name] = Answer.failed(Failure.of(error), seconds=self.clock.monotonic() - started_at)
+            self._results[name] = ProbeResult.failed(Failure.of(error), seconds=self.clock.monotonic() - started_at)
         else:
-            is_wrapped = isinstance(value, Answer)
-            self._answers[name] = value if is_wrapped else Answer(value, seconds=self.clock.monotonic() - started_at)
+            is_wrapped = isinstance(value, ProbeResult)
+            self._results[name] = (
+                value if is_wrapped else ProbeResult(value, seconds=self.clock.monotonic() - started_at)
+            )
 
-    def _ask_services(self, timeout: float) -> tuple[talos.ServiceReport, ...]:
+    def _query_services(self, timeout: float) -> tuple[talos.ServiceReport, ...]:
         """Return the node's services. If etcd is not healthy, also start fetching the large etcd and machined logs."""
-        services: tuple[talos.ServiceReport, ...] = QUESTIONS["services"](self.node, timeout)
+        services: tuple[talos.ServiceReport, ...] = TALOS_QUERIES["services"](self.node, timeout)
         if any(service.id == "etcd" and service.is_healthy is not True for service in services):
-            for name in _IN_TROUBLE:
-                self._begin(name, partial(QUESTIONS[name], self.node))
+            for name in _UNHEALTHY_ETCD_QUERIES:
+                self._start_query(name, partial(TALOS_QUERIES[name], self.node))
         return services
 
 
 @dataclass(slots=True)
-class _ClusterLook:
+class _TalosClusterInspection:
     """Collects cluster-wide information from the first Talos node that responds."""
 
-    looks: Sequence[_NodeLook]
+    inspections: Sequence[_TalosNodeInspection]
     probe: PortProbe
     open_api: Callable[[ApiAccess], ApiServer] | None
-    kubernetes: Answer[KubernetesStatus] = NOT_ASKED
-    silent_workers: set[str] = field(default_factory=set)
+    kubernetes: ProbeResult[KubernetesStatus] = NOT_PROBED
+    unreachable_workers: set[str] = field(default_factory=set)
 
-    def ask_kubernetes(self) -> None:
+    def query_kubernetes(self) -> None:
         """Try each node's API server directly until one responds, because the cluster endpoint may be down."""
         if self.open_api is None:
             return
-        for inspection in self.looks:
+        for inspection in self.inspections:
             if (
                 not self.kubernetes.is_known
                 and self.kubernetes.failure_code != AccessDenied.code
-                and inspection.is_reached()
+                and inspection.wait_for_connection()
             ):
-                self.kubernetes = self._ask_api_server(inspection, self.open_api)
+                self.kubernetes = self._query_api_server(inspection, self.open_api)
 
-    def _ask_api_server(
-        self, inspection: _NodeLook, open_api: Callable[[ApiAccess], ApiServer]
-    ) -> Answer[KubernetesStatus]:
+    def _query_api_server(
+        self, inspection: _TalosNodeInspection, open_api: Callable[[ApiAccess], ApiServer]
+    ) -> ProbeResult[KubernetesStatus]:
         try:
-            kubeconfig = inspection.node.kubeconfig(deadline=inspection.left() / 2)
+            kubeconfig = inspection.node.kubeconfig(deadline=inspection.remaining_seconds() / 2)
             with closing(
-                open_api(ApiAccess(f"https://{host_and_port(inspection.host, _API_SERVER)}", kubeconfig))
+                open_api(ApiAccess(f"https://{join_host_port(inspection.host, _API_SERVER_PORT)}", kubeconfig))
             ) as server:
-                return Answer(server.nodes_and_requests(deadline=inspection.left() / 2))
+                return ProbeResult(server.nodes_and_requests(deadline=inspection.remaining_seconds() / 2))
         except EtcdDrError as error:
-            return Answer.failed(Failure.of(error))
+            return ProbeResult.failed(Failure.of(error))
 
-    def find_workers(self) -> None:
+    def probe_workers(self) -> None:
         """Probe the Talos API port of the worker nodes.
 
         A worker that rejects the connection is running but still waiting for its certificate.
         """
-        for inspection in self.looks:
-            if not inspection.is_reached():
+        for inspection in self.inspections:
+            if not inspection.wait_for_connection():
                 continue
             try:
                 machines = [
-                    talos.mapping(row.spec)
-                    for row in inspection.node.resources(talos.CLUSTER_MEMBERS, deadline=inspection.left() / 2)
+                    talos.mapping_or_empty(row.spec)
+                    for row in inspection.node.resources(
+                        talos.CLUSTER_MEMBERS, deadline=inspection.remaining_seconds() / 2
+                    )
                 ]
             except EtcdDrError:
                 continue
-            inspected_hosts = {other.host for other in self.looks}
+            inspected_hosts = {other.host for other in self.inspections}
             probes = []
             workers = [machine for machine in machines if machine.get("machineType") == "worker"]
-            for worker in workers[:_MOST_WORKERS]:
-                addresses = [str(address) for address in talos.items(worker.get("addresses"))]
+            for worker in workers[:_MAX_WORKER_NODES]:
+                addresses = [str(address) for address in talos.items_or_empty(worker.get("addresses"))]
                 if addresses and not inspected_hosts & set(addresses):
                     name = str(worker.get("hostname") or addresses[0])
-                    probe = partial(self._knock, inspection, name, addresses[0])
+                    probe = partial(self._probe_worker, inspection, name, addresses[0])
                     probes.append(inspection.runner.start(f"worker {name}", probe))
-            inspection.runner.wait(probes, until=inspection.ends)
+            inspection.runner.wait(probes, until=inspection.expires_at)
             return
 
-    def _knock(self, inspection: _NodeLook, name: str, address: str) -> None:
-        if self.probe.is_open(address, talos.API_PORT, deadline=inspection.left() / 2).value is False:
-            self.silent_workers.add(f"{name} ({address})")
+    def _probe_worker(self, inspection: _TalosNodeInspection, name: str, address: str) -> None:
+        if self.probe.is_open(address, talos.API_PORT, deadline=inspection.remaining_seconds() / 2).value is False:
+            self.unreachable_workers.add(f"{name} ({address})")

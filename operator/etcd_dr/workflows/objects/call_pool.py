@@ -7,12 +7,12 @@ from queue import Empty, SimpleQueue
 from threading import Thread
 from typing import Generic, NamedTuple, TypeVar
 
-_SLOW_ONES = 4
+_MAX_CONCURRENCY_FACTOR = 4
 Key = TypeVar("Key", bound=Hashable)
 Result = TypeVar("Result")
 
 
-class Ended(NamedTuple, Generic[Key, Result]):
+class CompletedCall(NamedTuple, Generic[Key, Result]):
     """The outcome of one call, which is either a result or an exception."""
 
     key: Key
@@ -21,48 +21,48 @@ class Ended(NamedTuple, Generic[Key, Result]):
     was_slow: bool = False
 
 
-class Calls(Generic[Key, Result]):
+class CallPool(Generic[Key, Result]):
     """Runs a function concurrently for many keys, without letting slow calls block the others.
 
     If no call finishes for `slow_seconds`, the running calls stop counting toward `concurrency`. The workers are daemon
     threads, so an unresponsive server cannot delay exit after Ctrl-C. Only `wake` is thread-safe.
     """
 
-    def __init__(self, call: Callable[[Key], Result], *, at_once: int, slow_seconds: float) -> None:
+    def __init__(self, call: Callable[[Key], Result], *, concurrency: int, slow_seconds: float) -> None:
         self._call = call
-        self._at_once = at_once
+        self._concurrency = concurrency
         self._slow_seconds = slow_seconds
-        self._to_do: SimpleQueue[Key | None] = SimpleQueue()
-        self._done: SimpleQueue[Ended[Key, Result] | None] = SimpleQueue()
+        self._pending: SimpleQueue[Key | None] = SimpleQueue()
+        self._done: SimpleQueue[CompletedCall[Key, Result] | None] = SimpleQueue()
         self._threads = 0
         self.running: set[Key] = set()
-        self.brisk: set[Key] = set()
+        self.active: set[Key] = set()
         """The keys of the running calls that have not been marked as slow."""
 
     @property
     def is_full(self) -> bool:
-        return len(self.brisk) >= self._at_once or len(self.running) >= self._at_once * _SLOW_ONES
+        return len(self.active) >= self._concurrency or len(self.running) >= self._concurrency * _MAX_CONCURRENCY_FACTOR
 
-    def begin(self, key: Key) -> None:
+    def submit(self, key: Key) -> None:
         self.running.add(key)
-        self.brisk.add(key)
+        self.active.add(key)
         if len(self.running) > self._threads:
             self._threads += 1
             Thread(target=self._work, name=f"call-{self._threads}", daemon=True).start()
-        self._to_do.put(key)
+        self._pending.put(key)
 
-    def wait(self) -> Ended[Key, Result] | None:
+    def wait(self) -> CompletedCall[Key, Result] | None:
         """Return the next completed call, or None if the wait times out or `wake` is called."""
         try:
             completed = self._done.get(timeout=self._slow_seconds)
         except Empty:
-            self.brisk.clear()
+            self.active.clear()
             return None
         if completed is None:
             return None
-        was_slow = completed.key not in self.brisk
+        was_slow = completed.key not in self.active
         self.running.discard(completed.key)
-        self.brisk.discard(completed.key)
+        self.active.discard(completed.key)
         return completed._replace(was_slow=was_slow)
 
     def wake(self) -> None:
@@ -72,12 +72,12 @@ class Calls(Generic[Key, Result]):
     def close(self) -> None:
         """Signal each worker thread to exit after its current call."""
         for _ in range(self._threads):
-            self._to_do.put(None)
+            self._pending.put(None)
 
     def _work(self) -> None:
-        while (key := self._to_do.get()) is not None:
+        while (key := self._pending.get()) is not None:
             try:
-                completed = Ended(key, self._call(key), None)
+                completed = CompletedCall(key, self._call(key), None)
             except Exception as error:  # noqa: BLE001 - Passed to the submitting thread.
-                completed = Ended(key, None, error)
+                completed = CompletedCall(key, None, error)
             self._done.put(completed)

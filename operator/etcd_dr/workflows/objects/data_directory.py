@@ -21,28 +21,28 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 from etcd_dr import boltdb
-from etcd_dr.boltdb.peek import FileVersions, NothingWritten, peek
+from etcd_dr.boltdb.peek import EmptyDatabase, FileVersions, peek
 from etcd_dr.boltdb.single_pages import PeekFailed
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import FileUnreadable, SnapshotDamaged, UnsupportedFormat
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.machine import ScratchSpace
-from etcd_dr.workflows.objects.places import OpenDatabase
-from etcd_dr.workflows.objects.wal_history import LogVersions, MemberLog, _log_files, _uncollected, open_log
+from etcd_dr.ports.files import ScratchSpace
+from etcd_dr.workflows.objects.sources import OpenDatabase
+from etcd_dr.workflows.objects.wal_history import MemberWal, WalHistory, exempt_from_gc, list_wal_files, open_wal
 
-_QUIET = timedelta(minutes=1)
+_IDLE_THRESHOLD = timedelta(minutes=1)
 """A database that is unmodified for this long is assumed to be unused, because Kubernetes writes every few seconds."""
-_FEWEST_COPIES = 2
-_MOST_COPIES = 20
-_MOST_COPIED_BYTES = 1 << 30
+_MIN_COPY_ATTEMPTS = 2
+_MAX_COPY_ATTEMPTS = 20
+_MAX_COPIED_BYTES = 1 << 30
 _TOO_BUSY = "the database kept changing while it was being copied (to read from a running member, use --from now)"
 _CHUNK_BYTES = 8 << 20
 _META_BYTES = 128 << 10
 
 
 @dataclass(frozen=True, slots=True)
-class MemberFiles:
+class MemberDataPaths:
     """The paths of a member's data. `database` and `wal` are None if they do not exist."""
 
     path: Path
@@ -50,7 +50,7 @@ class MemberFiles:
     wal: Path | None
 
 
-def find_data_directory(path: Path, *, wal: Path | None = None) -> MemberFiles | None:
+def find_data_directory(path: Path, *, wal: Path | None = None) -> MemberDataPaths | None:
     """Locate a member's database and WAL. Return None if `path` is a standalone file or does not exist.
 
     `path` can be the data directory, its `member`, `snap` or `wal` subdirectory, or the `snap/db` file. `wal` is etcd's
@@ -58,7 +58,7 @@ def find_data_directory(path: Path, *, wal: Path | None = None) -> MemberFiles |
 
     Raises UnsupportedFormat for any other directory, and FileUnreadable if the path cannot be read.
     """
-    with _readable(path):
+    with _translate_os_errors(path):
         is_directory = _is_directory(path)
         if is_directory:
             members = [path / "member", path]
@@ -70,9 +70,9 @@ def find_data_directory(path: Path, *, wal: Path | None = None) -> MemberFiles |
             database = member / "snap" / "db"
             log = wal if wal is not None and _is_directory(member / "snap") else member / "wal"
             has_database = _is_directory(database.parent) and database in database.parent.iterdir()
-            has_log = _is_directory(log) and bool(_log_files(log))
+            has_log = _is_directory(log) and bool(list_wal_files(log))
             if has_log or (has_database and is_directory):
-                return MemberFiles(path, database if has_database else None, log if has_log else None)
+                return MemberDataPaths(path, database if has_database else None, log if has_log else None)
     if not is_directory:
         return None
     raise UnsupportedFormat(
@@ -92,7 +92,7 @@ def _is_directory(path: Path) -> bool:
 
 @contextmanager
 def open_data_directory(
-    paths: MemberFiles, *, scratch: ScratchSpace, tell: Callable[[str], None], context: Context
+    paths: MemberDataPaths, *, scratch: ScratchSpace, warn: Callable[[str], None], context: Context
 ) -> Iterator[OpenDatabase]:
     """Open the key history in a member's data directory. `warn` receives warnings for the user.
 
@@ -102,7 +102,7 @@ def open_data_directory(
     name = str(paths.path)
 
     def warn_undecided(number: int) -> None:
-        tell(f"{name}: skipped {count(number, 'WAL write')} that etcd may have rejected")
+        warn(f"{name}: skipped {format_count(number, 'WAL write')} that etcd may have rejected")
 
     with ExitStack() as stack:
         problem = "the database is missing"
@@ -110,20 +110,20 @@ def open_data_directory(
         applied = 0
         taken_at = datetime.fromtimestamp(0, UTC)
         if paths.database is not None:
-            with _readable(paths.path):
-                taken_at = _changed_at(paths.database)
+            with _translate_os_errors(paths.path):
+                taken_at = _modified_at(paths.database)
                 database = stack.enter_context(database_at_rest(paths.database, scratch=scratch, context=context))
             try:
                 versions, applied = _open_database(database.path, stack, context)
             except SnapshotDamaged as error:
-                problem = error.message if database.is_still else _TOO_BUSY
-        log = MemberLog()
+                problem = error.message if database.is_consistent else _TOO_BUSY
+        log = MemberWal()
         stack.callback(gc.unfreeze)
-        with _uncollected():
+        with exempt_from_gc():
             if paths.wal is not None:
-                with _readable(paths.path):
-                    taken_at = max(taken_at, *map(_changed_at, _log_files(paths.wal)))
-                    log = stack.enter_context(open_log(paths.wal, stop=context.raise_if_cancelled))
+                with _translate_os_errors(paths.path):
+                    taken_at = max(taken_at, *map(_modified_at, list_wal_files(paths.wal)))
+                    log = stack.enter_context(open_wal(paths.wal, stop=context.raise_if_cancelled))
             if versions is None and not log.first:
                 raise SnapshotDamaged(
                     f"{problem}, and there is no readable WAL",
@@ -133,13 +133,15 @@ def open_data_directory(
                         ShellCommand("etcd-dr snapshot list"),
                     ),
                 )
-            history = LogVersions(log, versions, applied=applied, on_undecided=warn_undecided)
-        for warning in _notes(paths, log, history, problem="" if versions is not None else problem, applied=applied):
-            tell(f"{name}: {warning}")
+            history = WalHistory(log, versions, applied=applied, on_undecided=warn_undecided)
+        for warning in _warnings(paths, log, history, problem="" if versions is not None else problem, applied=applied):
+            warn(f"{name}: {warning}")
         yield OpenDatabase(history, name, taken_at)
 
 
-def _notes(paths: MemberFiles, log: MemberLog, history: LogVersions, *, problem: str, applied: int) -> Iterator[str]:
+def _warnings(
+    paths: MemberDataPaths, log: MemberWal, history: WalHistory, *, problem: str, applied: int
+) -> Iterator[str]:
     if problem:
         yield f"{problem}; showing only the data in the WAL"
         if not history.is_exact:
@@ -157,7 +159,7 @@ def _open_database(path: Path, stack: ExitStack, context: Context) -> tuple[File
     try:
         with path.open("rb") as file:
             peeked = peek(lambda offset, size: os.pread(file.fileno(), size, offset))
-    except NothingWritten as error:
+    except EmptyDatabase as error:
         raise SnapshotDamaged("the database is empty") from error
     except PeekFailed as error:
         raise SnapshotDamaged(f"the database is damaged: {error}") from error
@@ -165,7 +167,7 @@ def _open_database(path: Path, stack: ExitStack, context: Context) -> tuple[File
     if not examination.is_intact:
         first = next(iter(examination.errors), None)
         raise SnapshotDamaged(
-            f"the database is damaged: {first.code} at {first.where}" if first else "the database is damaged"
+            f"the database is damaged: {first.code} at {first.location}" if first else "the database is damaged"
         )
     # If the applied index is unknown, treat all entries as applied, so that no entry is replayed twice.
     applied = sys.maxsize if peeked.consistent_index is None and peeked.revision > 1 else peeked.consistent_index or 0
@@ -177,7 +179,7 @@ class DatabaseAtRest:
     """A database file that is not being written to. `is_consistent` is false if it was copied during a write."""
 
     path: Path
-    is_still: bool = True
+    is_consistent: bool = True
 
 
 @contextmanager
@@ -186,12 +188,12 @@ def database_at_rest(path: Path, *, scratch: ScratchSpace, context: Context) -> 
 
     If the member writes during every attempt, the last copy is yielded anyway. Callers must check its integrity.
     """
-    if context.clock.now() - _changed_at(path) > _QUIET:
+    if context.clock.now() - _modified_at(path) > _IDLE_THRESHOLD:
         yield DatabaseAtRest(path)
         return
     with path.open("rb") as file:
         size = os.fstat(file.fileno()).st_size
-        tries = max(_FEWEST_COPIES, min(_MOST_COPIES, _MOST_COPIED_BYTES // max(size, 1)))
+        tries = max(_MIN_COPY_ATTEMPTS, min(_MAX_COPY_ATTEMPTS, _MAX_COPIED_BYTES // max(size, 1)))
         for number in range(1, tries + 1):
             with scratch.create(expected_bytes=size) as copy:
                 before = os.pread(file.fileno(), _META_BYTES, 0)
@@ -204,12 +206,12 @@ def database_at_rest(path: Path, *, scratch: ScratchSpace, context: Context) -> 
                     return
 
 
-def _changed_at(path: Path) -> datetime:
+def _modified_at(path: Path) -> datetime:
     return datetime.fromtimestamp(path.stat().st_mtime, UTC)
 
 
 @contextmanager
-def _readable(path: Path) -> Iterator[None]:
+def _translate_os_errors(path: Path) -> Iterator[None]:
     try:
         yield
     except PermissionError as error:

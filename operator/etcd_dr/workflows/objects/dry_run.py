@@ -13,21 +13,21 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from itertools import product
 
-from etcd_dr.domain.objects.plan import DryRunResult, ObjectAction, Planned
-from etcd_dr.domain.objects.preparing import (
+from etcd_dr.domain.objects.plan import DryRunResult, ObjectAction, PlannedObject
+from etcd_dr.domain.objects.preparation import (
     CLUSTER_IP,
-    STAND_IN,
-    as_stranger,
-    for_create,
-    for_replace,
+    FALLBACK_NAMESPACE,
+    prepare_for_create,
+    prepare_for_replace,
+    replace_uids,
     with_new_addresses,
-    with_new_uids,
+    with_temporary_name,
 )
-from etcd_dr.domain.objects.readable import FieldChange, changes_between
-from etcd_dr.domain.objects.resources import Resource, as_served
-from etcd_dr.domain.objects.rules import made_again
-from etcd_dr.domain.objects.stored import SPEC, Identity, StoredObject
-from etcd_dr.domain.objects.wanted import Wanted, is_kind
+from etcd_dr.domain.objects.readable import FieldChange, diff_manifests
+from etcd_dr.domain.objects.resources import ApiResource, convert_to_served_version
+from etcd_dr.domain.objects.rules import reason_to_skip
+from etcd_dr.domain.objects.selector import ObjectSelector, matches_kind
+from etcd_dr.domain.objects.stored import SPEC, ObjectIdentity, StoredObject
 from etcd_dr.errors import (
     ApiDenied,
     ApiUnreachable,
@@ -36,43 +36,45 @@ from etcd_dr.errors import (
     ResourceInvalid,
     ResourceMissing,
 )
-from etcd_dr.ports.kubernetes import Document, ObjectServer
-from etcd_dr.workflows.objects.find import FoundObjects
+from etcd_dr.ports.kubernetes import KubernetesObject, ObjectServer
+from etcd_dr.workflows.objects.find import MatchedObjects
 
-_ATTEMPTS = 5
+MAX_CONFLICT_ATTEMPTS = 5
 
 
-def seen(server: ObjectServer, resource: Resource | None, namespace: str, name: str) -> Document | None:
+def get_if_readable(
+    server: ObjectServer, resource: ApiResource | None, namespace: str, name: str
+) -> KubernetesObject | None:
     """Return the live object, or None if it does not exist or access is denied."""
     with suppress(ApiDenied):
         return server.get(resource, namespace, name) if resource is not None else None
     return None
 
 
-def in_version_of(resource: Resource, stored: StoredObject) -> StoredObject:
+def convert_for_server(resource: ApiResource, stored: StoredObject) -> StoredObject:
     """Convert an object to the API version of `resource`. Raises ResourceInvalid if it cannot be converted."""
-    served = as_served(stored, resource)
+    served = convert_to_served_version(stored, resource)
     if served is None:
         raise ResourceInvalid(f"cannot convert {stored.api_version} to {resource.api_version}")
     return served
 
 
-def over_live(
-    stored: StoredObject, live: Document, resource: Resource, server: ObjectServer, *, scaled: bool = False
-) -> tuple[Document, Document]:
+def dry_run_replace(
+    stored: StoredObject, live: KubernetesObject, resource: ApiResource, server: ObjectServer, *, scaled: bool = False
+) -> tuple[KubernetesObject, KubernetesObject]:
     """Replace the live object with the stored object in a dry run. Return the result and the live object used.
 
     Raises ResourceInvalid if the update is not allowed, and ResourceMissing if the live object has been deleted.
     """
-    served = in_version_of(resource, stored)
-    if stored.own_kind == "Service":  # In other kinds, protobuf field 2 may be a string instead of a spec.
+    served = convert_for_server(resource, stored)
+    if stored.builtin_kind == "Service":  # In other kinds, protobuf field 2 may be a string instead of a spec.
         addresses = (live.get("spec") or {}).get("clusterIP"), stored.body.text(SPEC, CLUSTER_IP)
         if addresses.count("None") == 1:  # Kubernetes 1.37 panics instead of rejecting this change.
             raise ResourceInvalid("a Service cannot be changed to or from a headless Service")
-    for _ in range(_ATTEMPTS):
-        body = for_replace(served, live, keeps_replicas=scaled).encoded(api_version=resource.api_version)
+    for _ in range(MAX_CONFLICT_ATTEMPTS):
+        body = prepare_for_replace(served, live, keeps_replicas=scaled).encoded(api_version=resource.api_version)
         # An object can contain its own UID, for example in a Job's selector.
-        body = with_new_uids(body, {stored.uid: str(live["metadata"]["uid"])})
+        body = replace_uids(body, {stored.uid: str(live["metadata"]["uid"])})
         try:
             return server.replace(resource, stored.namespace, stored.name, body, dry_run=True), live
         except ResourceConflict:  # A controller has updated the object since it was read.
@@ -84,16 +86,16 @@ def over_live(
 
 
 def compare(
-    stored: StoredObject, live: Document, resource: Resource, server: ObjectServer, *, scaled: bool = False
+    stored: StoredObject, live: KubernetesObject, resource: ApiResource, server: ObjectServer, *, scaled: bool = False
 ) -> tuple[FieldChange, ...]:
     """Return the fields that restoring the stored object would change. See `dry_run_replace` for the errors."""
-    return changes_between(*over_live(stored, live, resource, server, scaled=scaled))
+    return diff_manifests(*dry_run_replace(stored, live, resource, server, scaled=scaled))
 
 
-def is_scaled(stored: StoredObject, server: ObjectServer) -> bool:
+def has_autoscaler(stored: StoredObject, server: ObjectServer) -> bool:
     """Return whether a HorizontalPodAutoscaler controls the workload's replica count."""
-    resource = server.resources().of_kind("autoscaling", "HorizontalPodAutoscaler")
-    if resource is None or stored.own_kind not in ("Deployment", "StatefulSet", "ReplicationController"):
+    resource = server.resources().for_kind("autoscaling", "HorizontalPodAutoscaler")
+    if resource is None or stored.builtin_kind not in ("Deployment", "StatefulSet", "ReplicationController"):
         return False
     try:
         scalers = list(server.list(resource, stored.namespace))
@@ -103,7 +105,7 @@ def is_scaled(stored: StoredObject, server: ObjectServer) -> bool:
     return any((target.get("kind"), target.get("name")) == (stored.kind, stored.name) for target in targets)
 
 
-class State(StrEnum):
+class ObjectDiffState(StrEnum):
     """How a live object differs from its version in the source."""
 
     CHANGED = "changed"
@@ -113,143 +115,159 @@ class State(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Difference:
+class ObjectDiff:
     """The difference between an object's stored and live versions. `problem` explains a failed comparison."""
 
-    identity: Identity
-    state: State
+    identity: ObjectIdentity
+    state: ObjectDiffState
     changes: tuple[FieldChange, ...] = ()
     problem: str = ""
 
 
-def differences(matches: FoundObjects, selection: Wanted, *, server: ObjectServer) -> Iterator[Difference]:
+def diff_objects(matches: MatchedObjects, selection: ObjectSelector, *, server: ObjectServer) -> Iterator[ObjectDiff]:
     """Yield the differences between stored and live objects by namespace, kind and name, with new objects last."""
-    yield from _Comparison(server, selection).run(matches)
+    yield from _ObjectComparison(server, selection).run(matches)
 
 
 @dataclass(slots=True)
-class _Comparison:
+class _ObjectComparison:
     server: ObjectServer
-    wanted: Wanted
-    listed: dict[tuple[Resource, str], dict[str, Document] | None] = field(default_factory=dict)
+    selection: ObjectSelector
+    listings: dict[tuple[ApiResource, str], dict[str, KubernetesObject] | None] = field(default_factory=dict)
     """Cached live objects by name, for each resource and namespace. The value is None if listing is forbidden."""
 
-    def run(self, found: FoundObjects) -> Iterator[Difference]:
+    def run(self, matches: MatchedObjects) -> Iterator[ObjectDiff]:
         resources = self.server.resources()
-        stored_names = defaultdict[tuple[Resource, str], set[str]](set)
-        for stored in sorted(found.objects, key=lambda stored: (stored.namespace, stored.kind, stored.name)):
-            resource = resources.of(stored)
+        stored_names = defaultdict[tuple[ApiResource, str], set[str]](set)
+        for stored in sorted(matches.objects, key=lambda stored: (stored.namespace, stored.kind, stored.name)):
+            resource = resources.for_object(stored)
             if resource is None:
-                yield Difference(stored.identity, State.UNKNOWN, problem="the API server does not support this kind")
+                yield ObjectDiff(
+                    stored.identity, ObjectDiffState.UNKNOWN, problem="the API server does not support this kind"
+                )
                 continue
             # List each kind in one API version only, even if its objects are stored in several versions.
-            stored_names[resources.of_kind(resource.group, resource.kind) or resource, stored.namespace].add(
+            stored_names[resources.for_kind(resource.group, resource.kind) or resource, stored.namespace].add(
                 stored.name
             )
-            if self._is_passed_over(stored):
+            if self._is_ignored(stored):
                 continue
-            listing = self._live(resource, stored.namespace)
+            listing = self._list_live(resource, stored.namespace)
             if stored.encrypted and (listing is None or stored.name in listing):
                 live = (listing or {}).get(stored.name)
                 # An unchanged revision shows that the object is unmodified, even without decryption.
                 if live is None or live["metadata"].get("resourceVersion") != str(stored.revision):
-                    yield Difference(stored.identity, State.UNKNOWN, problem=f"encrypted with {stored.encrypted}")
+                    yield ObjectDiff(
+                        stored.identity, ObjectDiffState.UNKNOWN, problem=f"encrypted with {stored.encrypted}"
+                    )
                 continue
             if listing is None or (stored.name in listing and not _is_same(stored, listing[stored.name])):
-                yield from self._compared(stored, resource)
+                yield from self._compare(stored, resource)
             elif stored.name not in listing:
-                yield Difference(stored.identity, State.DELETED)
-        if self.wanted == Wanted(namespaces=self.wanted.namespaces):
-            for resource, namespace in product(resources.listable(), self.wanted.namespaces):
+                yield ObjectDiff(stored.identity, ObjectDiffState.DELETED)
+        if self.selection == ObjectSelector(namespaces=self.selection.namespaces):
+            for resource, namespace in product(resources.listable(), self.selection.namespaces):
                 stored_names.setdefault((resource, namespace), set())
         for (resource, namespace), names in stored_names.items():
             yield from self._created_since(resource, namespace, names)
 
-    def _is_passed_over(self, stored: StoredObject) -> bool:
+    def _is_ignored(self, stored: StoredObject) -> bool:
         """Return whether an object is constantly updated by controllers and its kind was not explicitly requested."""
-        requested_kinds = (*self.wanted.kinds, *(kind for kind, _ in self.wanted.names))
-        is_controlled = stored.own_kind in ("Pod", "ReplicaSet") and stored.controller is not None
+        requested_kinds = (*self.selection.kinds, *(kind for kind, _ in self.selection.names))
+        is_controlled = stored.builtin_kind in ("Pod", "ReplicaSet") and stored.controller is not None
         is_generated = (
-            is_controlled or stored.own_kind == "Endpoints" or made_again(stored, has_selector=lambda *_: True)
+            is_controlled or stored.builtin_kind == "Endpoints" or reason_to_skip(stored, has_selector=lambda *_: True)
         )
-        return bool(is_generated) and not any(is_kind(kind, stored) for kind in requested_kinds)
+        return bool(is_generated) and not any(matches_kind(kind, stored) for kind in requested_kinds)
 
-    def _live(self, resource: Resource, namespace: str) -> dict[str, Document] | None:
+    def _list_live(self, resource: ApiResource, namespace: str) -> dict[str, KubernetesObject] | None:
         collection = resource, namespace
-        if collection not in self.listed:
+        if collection not in self.listings:
             try:
                 rows = list(self.server.list(resource, namespace, only_metadata=True))
-                self.listed[collection] = {row["metadata"]["name"]: row for row in rows}
+                self.listings[collection] = {row["metadata"]["name"]: row for row in rows}
             except ResourceMissing:
-                self.listed[collection] = {}
+                self.listings[collection] = {}
             except ApiDenied:
-                self.listed[collection] = None
-        return self.listed[collection]
+                self.listings[collection] = None
+        return self.listings[collection]
 
-    def _compared(self, stored: StoredObject, resource: Resource) -> Iterator[Difference]:
+    def _compare(self, stored: StoredObject, resource: ApiResource) -> Iterator[ObjectDiff]:
         try:
             live = self.server.get(resource, stored.namespace, stored.name)
             if live is None:
-                yield Difference(stored.identity, State.DELETED)
+                yield ObjectDiff(stored.identity, ObjectDiffState.DELETED)
                 return
-            changes = compare(stored, live, resource, self.server, scaled=is_scaled(stored, self.server))
+            changes = compare(stored, live, resource, self.server, scaled=has_autoscaler(stored, self.server))
         except (ResourceInvalid, ResourceConflict) as error:  # An immutable field differs.
-            yield Difference(stored.identity, State.CHANGED, problem=error.message)
+            yield ObjectDiff(stored.identity, ObjectDiffState.CHANGED, problem=error.message)
             return
         except ResourceMissing:
-            yield Difference(stored.identity, State.DELETED)
+            yield ObjectDiff(stored.identity, ObjectDiffState.DELETED)
             return
         except (ApiDenied, ApiUnreachable) as error:
             if isinstance(error, ApiUnreachable) and error.is_gone:
                 raise
-            yield Difference(stored.identity, State.UNKNOWN, problem=error.message)
+            yield ObjectDiff(stored.identity, ObjectDiffState.UNKNOWN, problem=error.message)
             return
         if changes:
-            yield Difference(stored.identity, State.CHANGED, changes)
+            yield ObjectDiff(stored.identity, ObjectDiffState.CHANGED, changes)
 
-    def _created_since(self, resource: Resource, namespace: str, names: set[str]) -> Iterator[Difference]:
-        for name, row in sorted((self._live(resource, namespace) or {}).items()):
+    def _created_since(self, resource: ApiResource, namespace: str, names: set[str]) -> Iterator[ObjectDiff]:
+        for name, row in sorted((self._list_live(resource, namespace) or {}).items()):
             document = {**row, "apiVersion": resource.api_version, "kind": resource.kind}
-            live = resource.holding(document)
-            if name not in names and self.wanted.has(live) and not self._is_passed_over(live):
-                yield Difference(live.identity, State.CREATED)
+            live = resource.wrap(document)
+            if name not in names and self.selection.matches(live) and not self._is_ignored(live):
+                yield ObjectDiff(live.identity, ObjectDiffState.CREATED)
 
 
-def _is_same(stored: StoredObject, live: Document) -> bool:
+def _is_same(stored: StoredObject, live: KubernetesObject) -> bool:
     metadata = live["metadata"]
     return (metadata.get("uid"), metadata.get("resourceVersion")) == (stored.uid, str(stored.revision))
 
 
-def try_out(plan: Sequence[Planned], *, server: ObjectServer, token: str) -> dict[Identity, DryRunResult]:
+def dry_run_plan(
+    plan: Sequence[PlannedObject], *, server: ObjectServer, token: str
+) -> dict[ObjectIdentity, DryRunResult]:
     """Dry-run each creation in a plan, and return the API server's result for each object.
 
     If an object's namespace does not exist yet, the object is tested in a substitute namespace, whose quotas and
     policies apply. `token` is used to generate a unique name in that namespace.
     """
     resources = server.resources()
-    results = dict[Identity, DryRunResult]()
+    results = dict[ObjectIdentity, DryRunResult]()
     missing_namespaces = {
-        planned.identity.name for planned in plan if planned.action.writes and planned.found.own_kind == "Namespace"
+        planned.identity.name
+        for planned in plan
+        if planned.action.writes and planned.stored.builtin_kind == "Namespace"
     }
     for planned in plan:
-        stored = planned.found
-        resource = resources.of(planned.found)
-        if planned.action is not ObjectAction.CREATE or planned.is_in_the_way:
+        stored = planned.stored
+        resource = resources.for_object(planned.stored)
+        if planned.action is not ObjectAction.CREATE or planned.is_awaiting_deletion:
             continue
         if resource is None:
             results[planned.identity] = DryRunResult("dry run skipped, because the object's CRD does not exist yet")
             continue
         uses_substitute = stored.namespace in missing_namespaces
-        if uses_substitute and stored.own_kind == "Service":
+        if uses_substitute and stored.builtin_kind == "Service":
             # The old Service may hold its addresses until its namespace is deleted.
             stored = with_new_addresses(stored)
-        prepared = as_stranger(stored, token=token) if uses_substitute else for_create(stored, living_owners=())
-        body = (as_served(prepared, resource) or prepared).encoded(api_version=resource.api_version)
+        prepared = (
+            with_temporary_name(stored, token=token)
+            if uses_substitute
+            else prepare_for_create(stored, live_owner_uids=())
+        )
+        body = (convert_to_served_version(prepared, resource) or prepared).encoded(api_version=resource.api_version)
         try:
-            server.create(resource, STAND_IN if uses_substitute else stored.namespace, body, dry_run=True)
+            server.create(resource, FALLBACK_NAMESPACE if uses_substitute else stored.namespace, body, dry_run=True)
             results[planned.identity] = DryRunResult("dry run succeeded")
         except KubernetesError as error:
-            location = f" in namespace {STAND_IN} (the target namespace does not exist yet)" if uses_substitute else ""
+            location = (
+                f" in namespace {FALLBACK_NAMESPACE} (the target namespace does not exist yet)"
+                if uses_substitute
+                else ""
+            )
             results[planned.identity] = DryRunResult(
                 f"dry run failed{location}: {error.message.replace(prepared.name, stored.name)}",
                 is_rejected=not uses_substitute,
@@ -257,20 +275,20 @@ def try_out(plan: Sequence[Planned], *, server: ObjectServer, token: str) -> dic
     return results
 
 
-def changes_if_anew(
-    stored: StoredObject, live: Document, resource: Resource, server: ObjectServer
+def changes_if_recreated(
+    stored: StoredObject, live: KubernetesObject, resource: ApiResource, server: ObjectServer
 ) -> tuple[FieldChange, ...]:
     """Return the fields that deleting and recreating an object would change, or an empty tuple if they are unknown.
 
     The dry run uses a different name. Services are skipped, because a renamed Service would get different addresses.
     """
-    served = as_served(stored, resource)
-    if served is None or stored.own_kind == "Service":
+    served = convert_to_served_version(stored, resource)
+    if served is None or stored.builtin_kind == "Service":
         return ()
-    renamed = as_stranger(served, token=stored.uid, namespace=stored.namespace)
+    renamed = with_temporary_name(served, token=stored.uid, namespace=stored.namespace)
     try:
         body = renamed.encoded(api_version=resource.api_version)
         original = server.create(resource, stored.namespace, body, dry_run=True)
     except (ApiDenied, ResourceConflict, ResourceInvalid):
         return ()
-    return changes_between({**original, "metadata": {**original["metadata"], "name": stored.name}}, live)
+    return diff_manifests({**original, "metadata": {**original["metadata"], "name": stored.name}}, live)

@@ -17,44 +17,44 @@ from typing import Self, TypeVar
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.object_keys import (
     ANY_PREFIX,
-    MARKS,
-    SYSTEM_NAMESPACE,
+    KUBE_SYSTEM_SUFFIX,
+    MARKER_SUFFIXES,
     ClusterKeys,
-    KeyPlace,
-    is_usual,
-    keys_of_each,
-    marks_below,
-    normal_prefix,
+    ParsedObjectKey,
+    detect_cluster_prefixes,
+    is_standard_object_key,
+    marker_keys_for,
+    normalize_etcd_prefix,
+    partition_keyspace,
     possible_prefixes,
-    prefixes_among,
 )
 from etcd_dr.domain.objects.deletions import (
-    DEFINITIONS,
-    NOISE,
+    CRD_RESOURCE,
+    EPHEMERAL_RESOURCES,
     ObjectDeletion,
     RevisionTimes,
-    holders_among,
-    recent_deletions,
-    revision_times,
-    taken_along_by,
+    estimate_revision_times,
+    find_parent_deletions,
+    find_recent_deletions,
+    index_parent_deletions,
 )
-from etcd_dr.domain.objects.stored import Identity, StoredObject, is_mark, read_object
-from etcd_dr.domain.objects.wanted import Wanted
+from etcd_dr.domain.objects.selector import ObjectSelector
+from etcd_dr.domain.objects.stored import ObjectIdentity, StoredObject, is_cluster_marker, read_object
 from etcd_dr.errors import UsageError
 from etcd_dr.ports.etcd import DatabaseHistory, KeyHistory
 
-OpenValue = Callable[[bytes, bytes], bytes]
+DecryptValue = Callable[[bytes, bytes], bytes]
 """A function that decrypts a key's value. It returns the value unchanged if it is unencrypted or undecryptable."""
 
-_MOST_PREFIXES = 300
-_MOST_NAMED = 5
-_MOST_PICKED = 100_000
+_MAX_PREFIXES = 300
+_MAX_PREFIXES_IN_HINT = 5
+_MAX_BUFFERED_RECORDS = 100_000
 """The maximum number of records to buffer while clusters are being discovered. Each takes 350 bytes."""
-_SUPPORT = ("namespaces", DEFINITIONS)
-_SUPPORT_FOLDERS = tuple(f"/{resource}/".encode() for resource in _SUPPORT)
+_PREREQUISITE_RESOURCES = ("namespaces", CRD_RESOURCE)
+_PREREQUISITE_FOLDERS = tuple(f"/{resource}/".encode() for resource in _PREREQUISITE_RESOURCES)
 
 
-def as_it_is(_key: bytes, value: bytes) -> bytes:
+def no_decryption(_key: bytes, value: bytes) -> bytes:
     return value
 
 
@@ -63,50 +63,51 @@ class ObjectHistory:
     """A view of one Kubernetes cluster's objects in a key history. By default, `keys` matches every cluster."""
 
     source: KeyHistory
-    open_value: OpenValue = as_it_is
+    decrypt_value: DecryptValue = no_decryption
     keys: ClusterKeys = ANY_PREFIX
     uid: str = ""
     """The UID of the cluster's `kube-system` namespace, or an empty string if it cannot be read."""
 
-    def place_of(self, key: bytes) -> KeyPlace | None:
+    def parse_key(self, key: bytes) -> ParsedObjectKey | None:
         """Parse an etcd key, or return None if it is not the key of an object in this cluster."""
-        return self.keys.place_of(key)
+        return self.keys.parse_key(key)
 
     def read(self, version: KeyVersion) -> StoredObject | None:
         """Decode a key version, or return None if it is a deletion or not an object in this cluster."""
         # Never use this cluster's encryption keys on another cluster's data.
-        if self.keys.place_of(version.key) is None:
+        if self.keys.parse_key(version.key) is None:
             return None
-        value = self.open_value(version.key, version.value or b"")
+        value = self.decrypt_value(version.key, version.value or b"")
         return read_object(version.key, value, revision=version.revision, keys=self.keys)
 
-    def at(self, wanted: Mapping[bytes, int]) -> Iterator[tuple[bytes, StoredObject]]:
+    def at(self, revisions: Mapping[bytes, int]) -> Iterator[tuple[bytes, StoredObject]]:
         """Yield each key with its object at the requested revision. Raises RevisionUnavailable if it was compacted."""
-        for key, version in sorted(self.source.at(wanted).items()):
+        for key, version in sorted(self.source.versions_at(revisions).items()):
             if (stored := self.read(version)) is not None:
                 yield key, stored
 
-    def clusters(self, *, named: str | None = None) -> tuple[Self, ...]:
+    def clusters(self, *, explicit_prefix: str | None = None) -> tuple[Self, ...]:
         """Return a view of each Kubernetes cluster that is detected in the source, sorted by prefix.
 
         `explicit_prefix` is always checked, because a cluster whose API server is down may have no recent changes.
         """
-        return self.clusters_of(self._marks(named))
+        return self.clusters_of(self._find_markers(explicit_prefix))
 
-    def clusters_of(self, marks: Mapping[bytes, KeyVersion]) -> tuple[Self, ...]:
+    def clusters_of(self, markers: Mapping[bytes, KeyVersion]) -> tuple[Self, ...]:
         """Return a view of each cluster that the given marker keys identify."""
-        marker_keys = [key for key, version in marks.items() if is_mark(key, version.value or b"")]
+        marker_keys = [key for key, version in markers.items() if is_cluster_marker(key, version.value or b"")]
         return tuple(
-            replace(self, keys=keys, uid=self._uid(keys, marks)) for keys in keys_of_each(prefixes_among(marker_keys))
+            replace(self, keys=keys, uid=self._uid(keys, markers))
+            for keys in partition_keyspace(detect_cluster_prefixes(marker_keys))
         )
 
     def _uid(self, keys: ClusterKeys, markers: Mapping[bytes, KeyVersion]) -> str:
-        key = (keys.prefix or "").encode() + SYSTEM_NAMESPACE
-        value = self.open_value(key, markers[key].value or b"") if key in markers else b""
+        key = (keys.prefix or "").encode() + KUBE_SYSTEM_SUFFIX
+        value = self.decrypt_value(key, markers[key].value or b"") if key in markers else b""
         stored = read_object(key, value, keys=keys)
         return stored.uid if stored is not None else ""
 
-    def _marks(self, explicit_prefix: str | None) -> Mapping[bytes, KeyVersion]:
+    def _find_markers(self, explicit_prefix: str | None) -> Mapping[bytes, KeyVersion]:
         """Return the marker keys of the cluster at `explicit_prefix` and of clusters written since the compaction."""
         markers: dict[bytes, KeyVersion] = {}
         cluster_prefixes: set[bytes] = set()
@@ -114,13 +115,13 @@ class ObjectHistory:
 
         def probe_prefix(prefix: bytes) -> None:
             tried.add(prefix)
-            versions = self.source.at(dict.fromkeys(marks_below(prefix), self.source.revision))
-            if len(versions) == len(MARKS):
+            versions = self.source.versions_at(dict.fromkeys(marker_keys_for(prefix), self.source.revision))
+            if len(versions) == len(MARKER_SUFFIXES):
                 markers.update(versions)
                 cluster_prefixes.add(prefix)
 
         if explicit_prefix is not None:
-            probe_prefix(normal_prefix(explicit_prefix).encode())
+            probe_prefix(normalize_etcd_prefix(explicit_prefix).encode())
         folders: set[bytes] = set()
         for change in self.source.changes():
             folder = change.key[: change.key.rfind(b"/")]
@@ -128,7 +129,7 @@ class ObjectHistory:
                 continue
             folders.add(folder)
             for prefix in possible_prefixes(change.key, cluster_prefixes):
-                if prefix not in tried and len(tried) < _MOST_PREFIXES:
+                if prefix not in tried and len(tried) < _MAX_PREFIXES:
                     probe_prefix(prefix)
         return markers
 
@@ -139,17 +140,17 @@ class ObjectDatabase(ObjectHistory):
 
     source: DatabaseHistory
 
-    def live(self, *, which: Callable[[bytes], bool] = lambda _: True) -> Iterator[tuple[bytes, StoredObject]]:
+    def live(self, *, key_filter: Callable[[bytes], bool] = lambda _: True) -> Iterator[tuple[bytes, StoredObject]]:
         """Yield the key and object for each live key that passes `key_filter`."""
         for key, record in self.source.live():
-            if which(key) and (stored := self.read(KeyVersion.parse(record))) is not None:
+            if key_filter(key) and (stored := self.read(KeyVersion.parse(record))) is not None:
                 yield key, stored
 
-    def _marks(self, _explicit_prefix: str | None) -> Mapping[bytes, KeyVersion]:
-        return {key: KeyVersion.parse(record) for key, record in self.source.live() if key.endswith(MARKS)}
+    def _find_markers(self, _explicit_prefix: str | None) -> Mapping[bytes, KeyVersion]:
+        return {key: KeyVersion.parse(record) for key, record in self.source.live() if key.endswith(MARKER_SUFFIXES)}
 
 
-Objects = TypeVar("Objects", bound=ObjectHistory)
+HistoryT = TypeVar("HistoryT", bound=ObjectHistory)
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,36 +162,36 @@ class ClusterChoice:
     """
 
     prefix: str | None = None
-    open_value: OpenValue = as_it_is
+    decrypt_value: DecryptValue = no_decryption
     server_uid: Callable[[], str] = lambda: ""
 
     def history(self, source: KeyHistory) -> ObjectHistory:
         """Return the selected cluster's view of a key history. Raises UsageError if no single cluster matches."""
-        unscoped = ObjectHistory(source, self.open_value)
-        return self._choose(unscoped, unscoped.clusters(named=self.prefix))
+        unscoped = ObjectHistory(source, self.decrypt_value)
+        return self._choose(unscoped, unscoped.clusters(explicit_prefix=self.prefix))
 
     def database(self, source: DatabaseHistory) -> ObjectDatabase:
         """Return the selected cluster's view of a database. Raises UsageError if no single cluster matches."""
-        unscoped = ObjectDatabase(source, self.open_value)
+        unscoped = ObjectDatabase(source, self.decrypt_value)
         return self._choose(unscoped, unscoped.clusters())
 
     def histories(self, source: KeyHistory) -> Sequence[ObjectHistory]:
         """Return a view of every cluster in a key history, or only of the cluster at `prefix` if that is set."""
-        unscoped = ObjectHistory(source, self.open_value)
-        return self._listed(unscoped, unscoped.clusters(named=self.prefix))
+        unscoped = ObjectHistory(source, self.decrypt_value)
+        return self._choose_all(unscoped, unscoped.clusters(explicit_prefix=self.prefix))
 
     def databases(self, source: DatabaseHistory) -> Sequence[ObjectDatabase]:
         """Return a view of every cluster in a database, or only of the cluster at `prefix` if that is set."""
-        unscoped = ObjectDatabase(source, self.open_value)
-        return self._listed(unscoped, unscoped.clusters())
+        unscoped = ObjectDatabase(source, self.decrypt_value)
+        return self._choose_all(unscoped, unscoped.clusters())
 
-    def living(
+    def live_objects(
         self,
         source: DatabaseHistory,
         *,
-        which: Callable[[bytes], bool] = lambda _: True,
-        unread: Callable[[bytes], object] = lambda _: None,
-        most_picked: int = _MOST_PICKED,
+        key_filter: Callable[[bytes], bool] = lambda _: True,
+        on_unreadable: Callable[[bytes], object] = lambda _: None,
+        max_buffered: int = _MAX_BUFFERED_RECORDS,
     ) -> Iterator[tuple[ObjectDatabase, StoredObject]]:
         """Yield the cluster and object for each live key that passes `key_filter`, in the clusters of `databases`.
 
@@ -200,86 +201,92 @@ class ClusterChoice:
         markers: dict[bytes, KeyVersion] = {}
         buffered: list[tuple[bytes, memoryview]] | None = []
         for key, record in source.live():
-            if key.endswith(MARKS):
+            if key.endswith(MARKER_SUFFIXES):
                 markers[key] = KeyVersion.parse(record)
-            if buffered is not None and which(key):
+            if buffered is not None and key_filter(key):
                 buffered.append((key, record))
-                if len(buffered) > most_picked:
+                if len(buffered) > max_buffered:
                     buffered = None
-        unscoped = ObjectDatabase(source, self.open_value)
-        clusters = self._listed(unscoped, unscoped.clusters_of(markers))
+        unscoped = ObjectDatabase(source, self.decrypt_value)
+        clusters = self._choose_all(unscoped, unscoped.clusters_of(markers))
 
-        records = (entry for entry in source.live() if which(entry[0])) if buffered is None else buffered
+        records = (entry for entry in source.live() if key_filter(entry[0])) if buffered is None else buffered
         for key, record in records:
-            objects = next((cluster for cluster in clusters if cluster.place_of(key) is not None), None)
+            objects = next((cluster for cluster in clusters if cluster.parse_key(key) is not None), None)
             if objects is None:
                 continue
             if (stored := objects.read(KeyVersion.parse(record))) is not None:
                 yield objects, stored
-            elif objects.keys.prefix is not None or is_usual(key):  # Other keys may not be Kubernetes objects.
-                unread(key)
+            elif objects.keys.prefix is not None or is_standard_object_key(
+                key
+            ):  # Other keys may not be Kubernetes objects.
+                on_unreadable(key)
 
-    def _listed(self, unscoped: Objects, clusters: Sequence[Objects]) -> Sequence[Objects]:
+    def _choose_all(self, unscoped: HistoryT, clusters: Sequence[HistoryT]) -> Sequence[HistoryT]:
         return clusters if self.prefix is None and len(clusters) > 1 else [self._choose(unscoped, clusters)]
 
-    def _choose(self, unscoped: Objects, clusters: Sequence[Objects]) -> Objects:
+    def _choose(self, unscoped: HistoryT, clusters: Sequence[HistoryT]) -> HistoryT:
         if self.prefix is not None:
-            prefix = normal_prefix(self.prefix)
+            prefix = normalize_etcd_prefix(self.prefix)
             match = next((cluster for cluster in clusters if cluster.keys.prefix == prefix), None)
             if match is None and clusters:
-                raise _not_one_of(clusters, f"no Kubernetes cluster in this etcd database uses the prefix {prefix}")
+                raise _cluster_choice_error(
+                    clusters, f"no Kubernetes cluster in this etcd database uses the prefix {prefix}"
+                )
             return match or replace(unscoped, keys=ClusterKeys(prefix))
         if len(clusters) < 2:
             return clusters[0] if clusters else unscoped
         uid = self.server_uid()
         served = next((cluster for cluster in clusters if uid and cluster.uid == uid), None)
         if served is None:
-            raise _not_one_of(clusters, f"{len(clusters)} Kubernetes clusters share this etcd database")
+            raise _cluster_choice_error(clusters, f"{len(clusters)} Kubernetes clusters share this etcd database")
         return served
 
 
-def _not_one_of(clusters: Sequence[ObjectHistory], message: str) -> UsageError:
-    flags = [f"--etcd-prefix {shlex.quote(cluster.keys.prefix or '/')}" for cluster in clusters[:_MOST_NAMED]]
-    more = f" (and {len(clusters) - _MOST_NAMED} more)" if len(clusters) > _MOST_NAMED else ""
+def _cluster_choice_error(clusters: Sequence[ObjectHistory], message: str) -> UsageError:
+    flags = [f"--etcd-prefix {shlex.quote(cluster.keys.prefix or '/')}" for cluster in clusters[:_MAX_PREFIXES_IN_HINT]]
+    more = f" (and {len(clusters) - _MAX_PREFIXES_IN_HINT} more)" if len(clusters) > _MAX_PREFIXES_IN_HINT else ""
     return UsageError(message, next_step=f"Select a cluster with {' or '.join(flags)}{more}.")
 
 
 @dataclass(frozen=True, slots=True)
-class FoundObjects:
+class MatchedObjects:
     """The objects that match a selection, with the namespaces and CRDs that restoring them may require."""
 
     objects: tuple[StoredObject, ...]
-    support: tuple[StoredObject, ...] = ()
+    prerequisites: tuple[StoredObject, ...] = ()
     deletions: Mapping[int, ObjectDeletion] = field(default_factory=dict)
     """The details of each object's deletion, keyed by its index in `objects`."""
-    owned: frozenset[Identity] = frozenset()
+    owned: frozenset[ObjectIdentity] = frozenset()
     """The objects that are included only because their owner was requested. They are restored only if missing."""
 
 
-def find_live(database: ObjectDatabase, selection: Wanted) -> FoundObjects:
+def find_live(database: ObjectDatabase, selection: ObjectSelector) -> MatchedObjects:
     """Return the selected live objects, with the namespaces and CRDs that a restore may need."""
     objects: list[StoredObject] = []
     prerequisites: list[StoredObject] = []
-    for key, stored in database.live(which=lambda key: selection.may_have(key) or _is_support(database, key)):
-        if selection.has(stored):
+    for key, stored in database.live(
+        key_filter=lambda key: selection.may_match_key(key) or _is_prerequisite(database, key)
+    ):
+        if selection.matches(stored):
             objects.append(stored)
-        if _is_support(database, key):
+        if _is_prerequisite(database, key):
             prerequisites.append(stored)
-    return FoundObjects(tuple(objects), tuple(prerequisites))
+    return MatchedObjects(tuple(objects), tuple(prerequisites))
 
 
-def find_deleted(history: ObjectHistory, selection: Wanted) -> FoundObjects:
+def find_deleted(history: ObjectHistory, selection: ObjectSelector) -> MatchedObjects:
     """Return the pre-deletion state of the objects deleted since the last compaction, even if they were recreated.
 
     Raises RevisionUnavailable if etcd is compacted during the read.
     """
-    recent = recent_deletions(history.source.changes(), keys=history.keys).deletions
-    recent = {**recent, **_about_to_go(history, recent)}
+    recent = find_recent_deletions(history.source.changes(), keys=history.keys).deletions
+    recent = {**recent, **_pending_deletions(history, recent)}
     # Dependents of a requested object can have any name, so they cannot be filtered by key.
     revisions = {
-        key: deletion.before
+        key: deletion.last_good_revision
         for key, deletion in recent.items()
-        if selection.names or selection.may_have(key) or _is_support(history, key)
+        if selection.names or selection.may_match_key(key) or _is_prerequisite(history, key)
     }
     objects: list[StoredObject] = []
     prerequisites: list[StoredObject] = []
@@ -288,31 +295,31 @@ def find_deleted(history: ObjectHistory, selection: Wanted) -> FoundObjects:
     for key, stored in history.at(revisions):
         # If the deletion started before the available history, only the terminating state is known. An object that has
         # been terminating for that long is assumed to be deleted on purpose, unless it is requested by name.
-        is_recent = not stored.is_going or recent[key].ended or selection.names
-        if is_recent and selection.has(stored):
+        is_recent = not stored.is_terminating or recent[key].end_revision or selection.names
+        if is_recent and selection.matches(stored):
             deletions[len(objects)] = recent[key]
             objects.append(stored)
         else:
             others[key] = stored
-        if _is_support(history, key):
+        if _is_prerequisite(history, key):
             prerequisites.append(stored)
-    owned = _owned_by(objects, others.items()) if selection.names else {}
+    owned = _find_dependents(objects, others.items()) if selection.names else {}
     for key, owner in owned.items():
-        deletions[len(objects)] = replace(recent[key], went_with=recent[key].went_with or owner)
+        deletions[len(objects)] = replace(recent[key], deleted_with=recent[key].deleted_with or owner)
         objects.append(others[key])
-    return FoundObjects(
+    return MatchedObjects(
         tuple(objects), tuple(prerequisites), deletions, frozenset(others[key].identity for key in owned)
     )
 
 
-def find_at(history: ObjectHistory, selection: Wanted, revision: int) -> FoundObjects:
+def find_at(history: ObjectHistory, selection: ObjectSelector, revision: int) -> MatchedObjects:
     """Return the selected objects at a revision. Raises RevisionUnavailable if the revision has been compacted."""
     keys = chain(history.source.keys(), (change.key for change in history.source.changes()))
-    revisions = {key: revision for key in keys if selection.may_have(key) or _is_support(history, key)}
+    revisions = {key: revision for key in keys if selection.may_match_key(key) or _is_prerequisite(history, key)}
     objects = [stored for _, stored in history.at(revisions)]
-    return FoundObjects(
-        tuple(stored for stored in objects if selection.has(stored)),
-        tuple(stored for stored in objects if holds_others(stored)),
+    return MatchedObjects(
+        tuple(stored for stored in objects if selection.matches(stored)),
+        tuple(stored for stored in objects if is_namespace_or_crd(stored)),
     )
 
 
@@ -324,7 +331,7 @@ class _OwnedObject:
     owner_uids: list[str]
 
 
-def _owned_by(owners: Iterable[StoredObject], others: Iterable[tuple[bytes, StoredObject]]) -> dict[bytes, str]:
+def _find_dependents(owners: Iterable[StoredObject], others: Iterable[tuple[bytes, StoredObject]]) -> dict[bytes, str]:
     """Map the key of each direct or indirect dependent of `owners` to the name of its owner.
 
     The Kubernetes garbage collector deletes these objects together with their owners.
@@ -352,34 +359,40 @@ def _owned_by(owners: Iterable[StoredObject], others: Iterable[tuple[bytes, Stor
         owner_names |= {child.uid: child.name for child in children}
 
 
-def _about_to_go(history: ObjectHistory, deletions: Mapping[bytes, ObjectDeletion]) -> dict[bytes, ObjectDeletion]:
+def _pending_deletions(
+    history: ObjectHistory, deletions: Mapping[bytes, ObjectDeletion]
+) -> dict[bytes, ObjectDeletion]:
     """Return the expected deletions of objects that still exist but whose namespace or CRD is terminating.
 
     Kubernetes starts deleting these objects a few seconds later, and an unresponsive API can delay it further.
     """
-    terminating = {key: deletion for key, deletion in deletions.items() if deletion.is_going}
-    holders = holders_among(terminating, history.keys)
+    terminating = {key: deletion for key, deletion in deletions.items() if deletion.is_terminating}
+    holders = index_parent_deletions(terminating, history.keys)
     pending = dict[bytes, ObjectDeletion]()
     for key in history.source.keys() if holders else ():
-        parsed_key = history.place_of(key)
-        if parsed_key is None or parsed_key.own_resource in NOISE or (key in deletions and not deletions[key].is_back):
+        parsed_key = history.parse_key(key)
+        if (
+            parsed_key is None
+            or parsed_key.built_in_resource in EPHEMERAL_RESOURCES
+            or (key in deletions and not deletions[key].is_recreated)
+        ):
             continue
-        for holder, deleted_with in islice(taken_along_by(parsed_key, holders), 1):
-            pending[key] = replace(holder, key=key, went_with=deleted_with)
+        for holder, deleted_with in islice(find_parent_deletions(parsed_key, holders), 1):
+            pending[key] = replace(holder, key=key, deleted_with=deleted_with)
     return pending
 
 
 @dataclass(frozen=True, slots=True)
-class VersionOf:
+class ObjectRevision:
     """One version of an object. `stored` is None for a deletion, and `writes` counts the writes since creation."""
 
     revision: int
-    found: StoredObject | None
+    stored: StoredObject | None
     at: datetime | None = None
     writes: int = 0
 
 
-def versions_of(history: ObjectHistory, selection: Wanted) -> dict[bytes, list[VersionOf]]:
+def versions_of(history: ObjectHistory, selection: ObjectSelector) -> dict[bytes, list[ObjectRevision]]:
     """Return all available versions of the selected objects, grouped by etcd key and newest first.
 
     Raises RevisionUnavailable if etcd is compacted during the read.
@@ -388,7 +401,7 @@ def versions_of(history: ObjectHistory, selection: Wanted) -> dict[bytes, list[V
     changes: list[KeyVersion] = []
 
     def is_selected(key: bytes) -> bool:
-        return selection.may_have(key) and history.place_of(key) is not None
+        return selection.may_match_key(key) and history.parse_key(key) is not None
 
     def collect_selected() -> Iterator[KeyVersion]:
         """Yield every change for timestamp estimation, but keep only the selected changes to limit memory use."""
@@ -397,58 +410,65 @@ def versions_of(history: ObjectHistory, selection: Wanted) -> dict[bytes, list[V
                 changes.append(change)
             yield change
 
-    clock = revision_times(collect_selected(), keys=history.keys)
+    clock = estimate_revision_times(collect_selected(), keys=history.keys)
     keys = {*filter(is_selected, source.keys()), *(change.key for change in changes)}
-    at_compaction = source.at(dict.fromkeys(keys, source.compact_revision)) if source.compact_revision else {}
-    by_key: dict[bytes, list[VersionOf]] = {}
+    at_compaction = source.versions_at(dict.fromkeys(keys, source.compact_revision)) if source.compact_revision else {}
+    by_key: dict[bytes, list[ObjectRevision]] = {}
     for change in (*changes, *at_compaction.values()):
         if (version := _version(change, selection, clock, history)) is not None:
             by_key.setdefault(change.key, []).append(version)
-    return {key: versions for key, versions in by_key.items() if any(version.found for version in versions)}
+    return {key: versions for key, versions in by_key.items() if any(version.stored for version in versions)}
 
 
-def _version(change: KeyVersion, selection: Wanted, clock: RevisionTimes, history: ObjectHistory) -> VersionOf | None:
+def _version(
+    change: KeyVersion, selection: ObjectSelector, clock: RevisionTimes, history: ObjectHistory
+) -> ObjectRevision | None:
     at = clock.time_of(change.revision) if clock.covers(change.revision) else None
     if change.value is None:
-        return VersionOf(change.revision, None, at)
+        return ObjectRevision(change.revision, None, at)
     stored = history.read(change)
-    if stored is None or not selection.has(stored):
+    if stored is None or not selection.matches(stored):
         return None
-    return VersionOf(change.revision, stored, at or stored.last_write[1], change.version)
+    return ObjectRevision(change.revision, stored, at or stored.last_write[1], change.version)
 
 
-def holds_others(stored: StoredObject) -> bool:
-    return stored.own_resource in _SUPPORT
+def is_namespace_or_crd(stored: StoredObject) -> bool:
+    return stored.builtin_resource in _PREREQUISITE_RESOURCES
 
 
-def _is_support(history: ObjectHistory, key: bytes) -> bool:
-    if not any(folder in key for folder in _SUPPORT_FOLDERS):  # This fast check rejects most keys without parsing.
+def _is_prerequisite(history: ObjectHistory, key: bytes) -> bool:
+    if not any(folder in key for folder in _PREREQUISITE_FOLDERS):  # This fast check rejects most keys without parsing.
         return False
-    parsed_key = history.place_of(key)
-    return parsed_key is not None and parsed_key.own_resource in _SUPPORT
+    parsed_key = history.parse_key(key)
+    return parsed_key is not None and parsed_key.built_in_resource in _PREREQUISITE_RESOURCES
 
 
-def find_before(database: ObjectDatabase, selection: Wanted) -> FoundObjects:
+def find_before_deletion(database: ObjectDatabase, selection: ObjectSelector) -> MatchedObjects:
     """Return a snapshot's live objects, plus objects deleted with their namespace or CRD shortly before the snapshot.
 
     Other recent deletions may have been intentional, so those objects are included only if they are requested by name.
     """
     live = find_live(database, selection)
     deleted = find_deleted(database, selection)
-    live_identities = {stored.identity for stored in live.objects if not stored.is_going}
+    live_identities = {stored.identity for stored in live.objects if not stored.is_terminating}
     recently_deleted = [
         stored
         for index, stored in enumerate(deleted.objects)
         if stored.identity not in live_identities
-        and (deleted.deletions[index].went_with or selection.names or stored.own_resource in _SUPPORT)
+        and (
+            deleted.deletions[index].deleted_with
+            or selection.names
+            or stored.builtin_resource in _PREREQUISITE_RESOURCES
+        )
     ]
     owned = set(deleted.owned)
-    objects = [*(stored for stored in live.objects if not stored.is_going), *recently_deleted]
+    objects = [*(stored for stored in live.objects if not stored.is_terminating), *recently_deleted]
     if selection.names:
         source = database.source
         dependents = [
-            stored for _, stored in database.at(dict.fromkeys(_owned_by(objects, database.live()), source.revision))
+            stored
+            for _, stored in database.at(dict.fromkeys(_find_dependents(objects, database.live()), source.revision))
         ]
         objects += dependents
         owned |= {stored.identity for stored in dependents}
-    return FoundObjects(tuple(objects), (*live.support, *deleted.support), owned=frozenset(owned))
+    return MatchedObjects(tuple(objects), (*live.prerequisites, *deleted.prerequisites), owned=frozenset(owned))

@@ -24,48 +24,58 @@ from typing import NamedTuple, Protocol
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.peek import FileVersions
-from etcd_dr.domain.changes.change_log import HIGHEST_REVISION, ChangeLog, Moment, Segment, SegmentRecord, Span
-from etcd_dr.domain.changes.choosing import need_history
-from etcd_dr.domain.changes.payload import Change, cut
-from etcd_dr.domain.database import KeyVersion, key_of
+from etcd_dr.domain.changes.change_log import MAX_REVISION, ChangeLog, LogSpan, RestorePoint, Segment, SegmentRecord
+from etcd_dr.domain.changes.payload import ChangeEvent, parse_payload
+from etcd_dr.domain.changes.selection import resolve_history
+from etcd_dr.domain.database import KeyVersion, parse_record_key
 from etcd_dr.domain.object_keys import ANY_PREFIX
-from etcd_dr.domain.objects.deletions import BY_THEMSELVES, NOISE, ObjectDeletion, recent_deletions
-from etcd_dr.domain.objects.stored import may_be_going, read_object
-from etcd_dr.domain.objects.wanted import Wanted
-from etcd_dr.domain.protobuf import Malformed
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.objects.deletions import (
+    EPHEMERAL_RESOURCES,
+    ROUTINELY_DELETED_RESOURCES,
+    ObjectDeletion,
+    find_recent_deletions,
+)
+from etcd_dr.domain.objects.selector import ObjectSelector
+from etcd_dr.domain.objects.stored import may_be_terminating, read_object
+from etcd_dr.domain.protobuf import MalformedProtobuf
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.selection import AtRevision
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count
-from etcd_dr.domain.text import moment as moment_words
+from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.errors import EtcdError, SnapshotDamaged
 from etcd_dr.ports.etcd import HistoryConnector
-from etcd_dr.workflows.changes.behind import read_ahead, read_instead
-from etcd_dr.workflows.changes.build import AS_KEPT, WHOLE_HISTORY, KeptHistory, RestorePointDependencies, open_moment
-from etcd_dr.workflows.changes.read import UNUSABLE, read_segment
-from etcd_dr.workflows.objects.find import ObjectHistory, VersionOf
-from etcd_dr.workflows.objects.places import (
-    Minutes,
+from etcd_dr.workflows.changes.build import (
+    DEFAULT_HISTORY,
+    FULL_HISTORY,
+    HistoryRetention,
+    RestorePointDependencies,
+    open_restore_point,
+)
+from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, read_segment
+from etcd_dr.workflows.changes.replay import read_ahead, read_replacements
+from etcd_dr.workflows.objects.find import ObjectHistory, ObjectRevision
+from etcd_dr.workflows.objects.sources import (
+    HistoryWindow,
     OpenDatabase,
     StoredSnapshotDependencies,
-    live_minutes,
+    open_live_window,
     open_stored,
 )
 
-_ROUNDED = timedelta(seconds=1)
+_SEGMENT_TIME_PRECISION = timedelta(seconds=1)
 """The precision of the timestamps in segment names."""
-_SECONDS = 10.0
+_MEMBER_TIMEOUT_SECONDS = 10.0
 """A short timeout, so that an unresponsive member does not delay the results from the store."""
-_BYTES_AT_ONCE = 256 << 10
+_PREFETCH_BYTES = 256 << 10
 """The number of stored bytes to prefetch.
 
 Prefetching hides the store's latency, which matters only for small segments.
 """
-_MOST_DELETIONS = 3
-_MOST_COMPARED = 3
+_MAX_DELETIONS = 3
+_MAX_COMPARED_GAPS = 3
 """The maximum number of gaps to search for deletions. Each gap requires reading two snapshots."""
-_MINUTES = timedelta(minutes=10)
+_HISTORY_WINDOW = timedelta(minutes=10)
 """The longest history that a member keeps if the Kubernetes API server compacts it."""
 
 
@@ -74,7 +84,7 @@ class LoggedObjectsDependencies(RestorePointDependencies, StoredSnapshotDependen
 
 
 @dataclass(frozen=True, slots=True)
-class Gap:
+class UnrecordedInterval:
     """An interval in which no changes were recorded.
 
     `revision` is the last recorded revision before the gap. `adjacent_snapshots` contains the last snapshot before the
@@ -84,29 +94,31 @@ class Gap:
     since: datetime
     until: datetime
     revision: int
-    around: tuple[Snapshot, Snapshot] | None
+    adjacent_snapshots: tuple[Snapshot, Snapshot] | None
 
 
-def _find_gaps(spans: Sequence[Span], snapshots: Sequence[Snapshot]) -> Iterator[Gap]:
+def _find_gaps(spans: Sequence[LogSpan], snapshots: Sequence[Snapshot]) -> Iterator[UnrecordedInterval]:
     """Yield the gaps between spans, oldest first."""
-    last: Span | None = None
+    last: LogSpan | None = None
     for span in sorted(spans, key=lambda span: span.since):
-        if last is not None and span.since > last.until + _ROUNDED:
+        if last is not None and span.since > last.until + _SEGMENT_TIME_PRECISION:
             before = last.bases(snapshots)
             after = span.bases(snapshots)
-            yield Gap(last.until, span.since, last.last, (before[-1], after[0]) if before and after else None)
+            yield UnrecordedInterval(
+                last.until, span.since, last.last, (before[-1], after[0]) if before and after else None
+            )
         last = span if last is None or span.until > last.until else last
 
 
 @dataclass(frozen=True, slots=True)
-class LivingKeys:
+class ExistingKeys:
     """The keys that existed at a given revision and time, stored as their Python `hash()` values."""
 
     keys: frozenset[int] = frozenset()
     revision: int = 0
     at: datetime | None = None
 
-    def has_again(self, key: bytes, *, revision: int, at: datetime | None) -> bool:
+    def was_recreated(self, key: bytes, *, revision: int, at: datetime | None) -> bool:
         """Return whether a key that was deleted at the given revision and time exists again.
 
         The result is False if this set of keys predates the deletion.
@@ -115,13 +127,13 @@ class LivingKeys:
         return is_newer and hash(key) in self.keys
 
 
-def _read_living(
+def _read_existing_keys(
     members: HistoryConnector | None,
     snapshots: Sequence[Snapshot],
     *,
-    ports: LoggedObjectsDependencies,
-    tell: Callable[[str], object],
-) -> LivingKeys:
+    dependencies: LoggedObjectsDependencies,
+    warn: Callable[[str], object],
+) -> ExistingKeys:
     """Return the current keys from a member, or else from the newest readable snapshot.
 
     `snapshots` must be ordered oldest first. An unreadable member or snapshot is reported to `warn`, and the result is
@@ -130,25 +142,27 @@ def _read_living(
     if members is not None:
         with ExitStack() as stack:
             try:
-                window = live_minutes(members, stack, clock=ports.context.clock, tell=tell, deadline=_SECONDS)
+                window = open_live_window(
+                    members, stack, clock=dependencies.context.clock, warn=warn, deadline=_MEMBER_TIMEOUT_SECONDS
+                )
                 if window is not None:
                     # A member is always newer than the log, even if a recovery has changed its revisions.
-                    return LivingKeys(frozenset(map(hash, window.history.keys())), HIGHEST_REVISION)
+                    return ExistingKeys(frozenset(map(hash, window.history.keys())), MAX_REVISION)
             except EtcdError as error:
-                tell(str(error))
+                warn(str(error))
     for snapshot in reversed(snapshots):
         if snapshot.is_damaged:
             continue
         try:
-            keys = read_keys(snapshot, ports=ports)
-            return LivingKeys(keys, revision_of(snapshot), snapshot.taken_at)
-        except UNUSABLE as error:
-            tell(str(error))
-    return LivingKeys()
+            keys = read_key_hashes(snapshot, dependencies=dependencies)
+            return ExistingKeys(keys, revision_of(snapshot), snapshot.taken_at)
+        except UNUSABLE_SEGMENT_ERRORS as error:
+            warn(str(error))
+    return ExistingKeys()
 
 
-def read_keys(snapshot: Snapshot, *, ports: StoredSnapshotDependencies) -> frozenset[int]:
-    with open_stored(snapshot, ports=ports) as database:
+def read_key_hashes(snapshot: Snapshot, *, dependencies: StoredSnapshotDependencies) -> frozenset[int]:
+    with open_stored(snapshot, dependencies=dependencies) as database:
         return frozenset(map(hash, database.versions.keys()))
 
 
@@ -159,16 +173,16 @@ class LoggedDatabase(OpenDatabase):
     versions: FileVersions
 
 
-class _Latest(NamedTuple):
+class _LatestKeyState(NamedTuple):
     """The state of a key after its latest change. A terminating object still exists, but its deletion has started."""
 
     revision: int
-    is_there: bool
-    is_going: bool = False
+    exists: bool
+    is_terminating: bool = False
     at: datetime | None = None
 
 
-_PASSED_OVER = _Latest(0, is_there=False)
+_SKIPPED = _LatestKeyState(0, exists=False)
 """A placeholder for irrelevant keys. They share one instance, because a week of changes has hundreds of thousands."""
 
 
@@ -181,115 +195,124 @@ class LoggedObjects:
     """
 
     log: ChangeLog
-    catalogue: Catalogue
-    ports: LoggedObjectsDependencies
+    catalog: Catalog
+    dependencies: LoggedObjectsDependencies
     members: HistoryConnector | None = None
-    tell: Callable[[str], object] = lambda _: None
-    _latest: dict[bytes, _Latest] = field(default_factory=dict, repr=False, compare=False)
+    warn: Callable[[str], object] = lambda _: None
+    _latest: dict[bytes, _LatestKeyState] = field(default_factory=dict, repr=False, compare=False)
     """The latest state of each key that the most recent search for deletions encountered."""
 
     @cached_property
     def _bases(self) -> tuple[Snapshot, ...]:
-        return self.catalogue.snapshots
+        return self.catalog.snapshots
 
     @cached_property
-    def _spans(self) -> tuple[Span, ...]:
-        return self.log.believing(self._bases).spans
+    def _spans(self) -> tuple[LogSpan, ...]:
+        return self.log.without_mismatches(self._bases).spans
 
-    def spares(self, snapshot: Snapshot) -> bool:
+    def covers(self, snapshot: Snapshot) -> bool:
         """Return whether the log and its first base snapshot already contain every version in `snapshot`."""
         return any(snapshot in span.bases(self._bases)[1:] for span in self._spans)
 
-    def gaps(self, since: datetime) -> list[Gap]:
+    def gaps(self, since: datetime) -> list[UnrecordedInterval]:
         """Return the gaps in the log that ended after `since`, newest first."""
         gaps = [gap for gap in _find_gaps(self._spans, self._bases) if gap.until > since][::-1]
-        return [*gaps[:_MOST_COMPARED], *(replace(gap, around=None) for gap in gaps[_MOST_COMPARED:])]
+        return [
+            *gaps[:_MAX_COMPARED_GAPS],
+            *(replace(gap, adjacent_snapshots=None) for gap in gaps[_MAX_COMPARED_GAPS:]),
+        ]
 
-    def versions(self, wanted: Wanted, objects: ObjectHistory) -> Iterator[VersionOf]:
+    def versions(self, selection: ObjectSelector, objects: ObjectHistory) -> Iterator[ObjectRevision]:
         """Yield every recorded version of the selected objects, newest first.
 
         `objects` selects the Kubernetes cluster and decrypts encrypted values.
         """
-        for change in self._changes(wanted):
+        for change in self._changes(selection):
             version = _version(change)
-            if (location := objects.place_of(version.key)) is None:
+            if (location := objects.parse_key(version.key)) is None:
                 continue
             if version.value is None:
-                if wanted.may_be_at(location):
-                    yield VersionOf(version.revision, None, change.at)
-            elif (stored_object := objects.read(version)) is not None and wanted.has(stored_object):
-                yield VersionOf(version.revision, stored_object, change.at, version.version)
+                if selection.may_match_parsed_key(location):
+                    yield ObjectRevision(version.revision, None, change.at)
+            elif (stored_object := objects.read(version)) is not None and selection.matches(stored_object):
+                yield ObjectRevision(version.revision, stored_object, change.at, version.version)
 
-    def at_revision(self, revision: int) -> Iterator[Minutes]:
+    def at_revision(self, revision: int) -> Iterator[HistoryWindow]:
         """Yield the history up to `revision`, or nothing if the log does not contain that revision.
 
         Raises RevisionAmbiguous if the revision occurs in more than one history.
         """
-        need_history(self.catalogue, self.log, AtRevision(revision))
+        resolve_history(self.catalog, self.log, AtRevision(revision))
         if (restore_point := self.log.at_revision(revision, self._bases)) is not None:
-            with open_logged(restore_point, ports=self.ports) as database:
-                yield Minutes.of(database)
+            with open_logged(restore_point, dependencies=self.dependencies) as database:
+                yield HistoryWindow.of(database)
 
-    def deletions(self, wanted: Wanted) -> Iterator[Minutes]:
+    def deletions(self, selection: ObjectSelector) -> Iterator[HistoryWindow]:
         """Yield the history leading up to each recent deletion of a selected object, newest deletion first."""
         before: int | None = None
-        for _ in range(_MOST_DELETIONS):
-            if (deleted := self._last_deletion(wanted, before=before)) is None:
+        for _ in range(_MAX_DELETIONS):
+            if (deleted := self._last_deletion(selection, before=before)) is None:
                 return
             restore_point = self.log.at_revision(deleted.revision, self._bases)
             if restore_point is not None:
-                with open_logged(restore_point, ports=self.ports, history=WHOLE_HISTORY) as database:
-                    before = _forget_older(database.versions, key_of(deleted.record))
-                    when = f" up to {moment_words(deleted.at)}" if deleted.at else ""
-                    yield self.followed(Minutes.of(database, place=f"the change log{when}"))
+                with open_logged(restore_point, dependencies=self.dependencies, history=FULL_HISTORY) as database:
+                    before = _hide_older_history(database.versions, parse_record_key(deleted.record))
+                    when = f" up to {format_timestamp(deleted.at)}" if deleted.at else ""
+                    yield self.with_later_changes(HistoryWindow.of(database, source=f"the change log{when}"))
             before = min(before or deleted.revision, deleted.revision)
 
-    def followed(self, minutes: Minutes) -> Minutes:
+    def with_later_changes(self, window: HistoryWindow) -> HistoryWindow:
         """Return a copy of `window` that can report whether its deleted objects were recreated later.
 
         Call `deletions` first, because this method uses the changes that it has read.
         """
         if not self._spans:
-            return minutes
-        return replace(minutes, since=partial(self._outcome, revision=minutes.history.revision, at=minutes.taken_at))
+            return window
+        return replace(
+            window, update_deletion=partial(self._update_deletion, revision=window.history.revision, at=window.taken_at)
+        )
 
-    def gone_since(self, wanted: Wanted, since: datetime) -> Iterator[Change]:
+    def deleted_since(self, selection: ObjectSelector, since: datetime) -> Iterator[ChangeEvent]:
         """Yield the deletions of selected objects that have not been recreated, newest first.
 
         Label selectors are ignored, because deletion records have no labels.
         """
         latest = self._latest
         latest.clear()
-        deleted: list[Change] = []
-        gap_starts = [gap.around[0].taken_at for gap in self.gaps(since) if gap.around is not None]
-        for change in self._changes(wanted, since=min([since, *gap_starts])):
-            if (key := key_of(change.record)) in latest:
+        deleted: list[ChangeEvent] = []
+        gap_starts = [
+            gap.adjacent_snapshots[0].taken_at for gap in self.gaps(since) if gap.adjacent_snapshots is not None
+        ]
+        for change in self._changes(selection, since=min([since, *gap_starts])):
+            if (key := parse_record_key(change.record)) in latest:
                 continue
-            if not _is_looked_for(key, wanted):
-                latest[key] = _PASSED_OVER
+            if not _is_relevant(key, selection):
+                latest[key] = _SKIPPED
                 continue
-            latest[key] = _Latest(change.revision, not change.is_deletion, at=change.at)
+            latest[key] = _LatestKeyState(change.revision, not change.is_deletion, at=change.at)
             if change.is_deletion and (change.at is None or change.at >= since):
                 deleted.append(change)
-        yield from (change for change in deleted if not self._is_back(change))
+        yield from (change for change in deleted if not self._was_undone(change))
 
-    def vanished_over(self, gap: Gap, wanted: Wanted) -> Iterator[bytes]:
+    def deleted_during(self, gap: UnrecordedInterval, selection: ObjectSelector) -> Iterator[bytes]:
         """Yield the keys that disappeared during a gap in the log and have not been recreated.
 
         Call `deleted_since` first, because it reads the changes before and after the gap.
         """
-        if gap.around is None:
+        if gap.adjacent_snapshots is None:
             return
-        before, after = gap.around
+        before, after = gap.adjacent_snapshots
         try:
             remaining_keys = self._keys_in(after)
-            with open_stored(before, ports=self.ports) as database:
+            with open_stored(before, dependencies=self.dependencies) as database:
                 keys = database.versions.keys()
-                snapshot_keys = {key for key in keys if hash(key) not in remaining_keys and wanted.may_have(key)}
-        except UNUSABLE as error:
-            self.tell(
-                f"cannot determine which objects were deleted between {moment_words(gap.since)} and "
-                f"{moment_words(gap.until)}: {error}"
+                snapshot_keys = {
+                    key for key in keys if hash(key) not in remaining_keys and selection.may_match_key(key)
+                }
+        except UNUSABLE_SEGMENT_ERRORS as error:
+            self.warn(
+                f"cannot determine which objects were deleted between {format_timestamp(gap.since)} and "
+                f"{format_timestamp(gap.until)}: {error}"
             )
             return
         logged_keys = {
@@ -299,39 +322,39 @@ class LoggedObjects:
         }
         for key in sorted(snapshot_keys | logged_keys):
             last = self._latest.get(key)
-            existed = last is None or (last.is_there and last.at is not None and last.at <= gap.since)
-            if not existed or hash(key) in remaining_keys or not _is_looked_for(key, wanted):
+            existed = last is None or (last.exists and last.at is not None and last.at <= gap.since)
+            if not existed or hash(key) in remaining_keys or not _is_relevant(key, selection):
                 continue
-            if not self._has_again(key, revision=revision_of(after) + 1, at=after.taken_at):
+            if not self._was_recreated(key, revision=revision_of(after) + 1, at=after.taken_at):
                 yield key
 
     def _keys_in(self, snapshot: Snapshot) -> frozenset[int]:
-        if (self._living.revision, self._living.at) == (revision_of(snapshot), snapshot.taken_at):
-            return self._living.keys
-        return read_keys(snapshot, ports=self.ports)
+        if (self._existing_keys.revision, self._existing_keys.at) == (revision_of(snapshot), snapshot.taken_at):
+            return self._existing_keys.keys
+        return read_key_hashes(snapshot, dependencies=self.dependencies)
 
-    def _last_deletion(self, selection: Wanted, *, before: int | None) -> Change | None:
+    def _last_deletion(self, selection: ObjectSelector, *, before: int | None) -> ChangeEvent | None:
         """Return the latest deletion of a selected object that was not recreated, below the revision `before`."""
         latest = self._latest
         latest.clear()
-        deleted: dict[bytes, Change] = {}
+        deleted: dict[bytes, ChangeEvent] = {}
         with closing(self._changes(selection)) as changes:
             for change in changes:
-                if (key := key_of(change.record)) in latest:
+                if (key := parse_record_key(change.record)) in latest:
                     if key in deleted and _has_labels(change, selection):
                         return deleted[key]
                     deleted.pop(key, None)  # the labels did not match
                     continue
-                location = ANY_PREFIX.place_of(key)
+                location = ANY_PREFIX.parse_key(key)
                 if (
                     location is None
-                    or not selection.may_be_at(location)
-                    or (location.own_resource in NOISE and not selection.names)
+                    or not selection.may_match_parsed_key(location)
+                    or (location.built_in_resource in EPHEMERAL_RESOURCES and not selection.names)
                 ):
                     continue
-                exists = not change.is_deletion or self._is_back(change)
-                latest[key] = _Latest(change.revision, exists, exists and _is_going(change))
-                if exists or (location.own_resource in BY_THEMSELVES and not selection.names):
+                exists = not change.is_deletion or self._was_undone(change)
+                latest[key] = _LatestKeyState(change.revision, exists, exists and _is_terminating(change))
+                if exists or (location.built_in_resource in ROUTINELY_DELETED_RESOURCES and not selection.names):
                     continue
                 if before is None or change.revision < before:
                     if not selection.labels:
@@ -339,37 +362,39 @@ class LoggedObjects:
                     deleted[key] = change
         return max(deleted.values(), key=lambda change: change.revision, default=None)
 
-    def _is_back(self, deleted: Change) -> bool:
-        return self._has_again(key_of(deleted.record), revision=deleted.revision, at=deleted.at)
+    def _was_undone(self, deleted: ChangeEvent) -> bool:
+        return self._was_recreated(parse_record_key(deleted.record), revision=deleted.revision, at=deleted.at)
 
-    def _has_again(self, key: bytes, *, revision: int, at: datetime | None) -> bool:
+    def _was_recreated(self, key: bytes, *, revision: int, at: datetime | None) -> bool:
         """Return whether a key exists again, although its last recorded change is a deletion."""
-        return revision < self._told_since and self._living.has_again(key, revision=revision, at=at)
+        return revision < self._complete_since_revision and self._existing_keys.was_recreated(
+            key, revision=revision, at=at
+        )
 
-    def _outcome(self, deletion: ObjectDeletion, *, revision: int, at: datetime | None) -> ObjectDeletion:
+    def _update_deletion(self, deletion: ObjectDeletion, *, revision: int, at: datetime | None) -> ObjectDeletion:
         """Update a deletion that was observed at the given revision and time with the object's current state."""
         state = self._latest.get(deletion.key)
         if state is not None and state.revision > revision:
-            return replace(deletion, is_back=state.is_there and not state.is_going, is_going=state.is_going)
-        if deletion.ended and self._has_again(deletion.key, revision=revision, at=at):
-            return replace(deletion, is_back=True)
+            return replace(
+                deletion, is_recreated=state.exists and not state.is_terminating, is_terminating=state.is_terminating
+            )
+        if deletion.end_revision and self._was_recreated(deletion.key, revision=revision, at=at):
+            return replace(deletion, is_recreated=True)
         return deletion
 
     @cached_property
-    def _told_since(self) -> int:
+    def _complete_since_revision(self) -> int:
         """The revision from which the log is continuous up to the newest available state of the cluster."""
         newest = next((snapshot for snapshot in reversed(self._bases) if not snapshot.is_damaged), None)
         if self.members is not None or newest is None:
-            return HIGHEST_REVISION  # a recovery may have just restored objects without any events
-        return next(
-            (span.first for span in reversed(self._spans) if newest in span.bases(self._bases)), HIGHEST_REVISION
-        )
+            return MAX_REVISION  # a recovery may have just restored objects without any events
+        return next((span.first for span in reversed(self._spans) if newest in span.bases(self._bases)), MAX_REVISION)
 
     @cached_property
-    def _living(self) -> LivingKeys:
-        return _read_living(self.members, self._bases, ports=self.ports, tell=self.tell)
+    def _existing_keys(self) -> ExistingKeys:
+        return _read_existing_keys(self.members, self._bases, dependencies=self.dependencies, warn=self.warn)
 
-    def _changes(self, selection: Wanted, *, since: datetime | None = None) -> Generator[Change]:
+    def _changes(self, selection: ObjectSelector, *, since: datetime | None = None) -> Generator[ChangeEvent]:
         """Yield each change to a possibly selected key once, newest first. Skip segments older than `since`."""
         lowest: int | None = None
         parts = [
@@ -379,7 +404,7 @@ class LoggedObjects:
             if since is None or segment.name.until >= since
         ]
         total = sum(segment.size_bytes for _, segment in parts)
-        with self.ports.context.phase("reading the change log", total_bytes=total):
+        with self.dependencies.context.phase("reading the change log", total_bytes=total):
             for (span, segment), changes in zip(
                 parts, self._read([segment for _, segment in parts], selection), strict=True
             ):
@@ -390,27 +415,29 @@ class LoggedObjects:
                         yield change
                 lowest = min(lowest or segment.name.first, segment.name.first)
 
-    def _read(self, segments: Sequence[Segment], selection: Wanted) -> Iterator[list[Change]]:
+    def _read(self, segments: Sequence[Segment], selection: ObjectSelector) -> Iterator[list[ChangeEvent]]:
         """Yield the possibly selected changes of each segment, prefetching small segments."""
-        context = self.ports.context
-        read = partial(read_segment, self.ports.archive, decoder=self.ports.decoder)
-        for segment, future in read_ahead(segments, read, bytes_at_once=_BYTES_AT_ONCE):
+        context = self.dependencies.context
+        read = partial(read_segment, self.dependencies.archive, decoder=self.dependencies.decoder)
+        for segment, future in read_ahead(segments, read, max_bytes=_PREFETCH_BYTES):
             try:
-                matches = _picked(*future.result(), selection)
-            except UNUSABLE as error:
+                matches = _matching_changes(*future.result(), selection)
+            except UNUSABLE_SEGMENT_ERRORS as error:
                 reached = segment.name.first - 1
                 matches = []
-                for other, changes in read_instead(
+                for other, changes in read_replacements(
                     segment,
-                    self.ports.archive,
-                    lambda replacement: _picked(*read(replacement), selection),
+                    self.dependencies.archive,
+                    lambda replacement: _matching_changes(*read(replacement), selection),
                     after=reached,
                 ):
                     matches += [change for change in changes if reached < change.revision <= segment.name.last]
                     reached = other.name.last
                 if reached < segment.name.last:
                     lost = f"{reached + 1} to {segment.name.last}"
-                    self.ports.archive.emit("changes.unreadable", level="warning", revisions=lost, reason=str(error))
+                    self.dependencies.archive.emit(
+                        "changes.unreadable", level="warning", revisions=lost, reason=str(error)
+                    )
             del future
             # Decoders form reference cycles that hold about 1 MB each, and the CLI rarely runs the garbage collector.
             gc.collect(0)
@@ -419,13 +446,13 @@ class LoggedObjects:
             yield matches
 
 
-def _picked(record: SegmentRecord, payload: bytes, selection: Wanted) -> list[Change]:
-    if not any(word in payload for word in selection.words_in_keys):
+def _matching_changes(record: SegmentRecord, payload: bytes, selection: ObjectSelector) -> list[ChangeEvent]:
+    if not any(word in payload for word in selection.key_substrings):
         return []
     try:
-        changes = cut(payload, record.first_revision).having(selection.words_in_keys)
-        return [change for change in changes if selection.may_have(key_of(change.record))]
-    except Malformed as error:
+        changes = parse_payload(payload, record.first_revision).containing(selection.key_substrings)
+        return [change for change in changes if selection.may_match_key(parse_record_key(change.record))]
+    except MalformedProtobuf as error:
         raise SnapshotDamaged(
             f"cannot parse the change log segment: {error}",
             subject=f"segment {record.name}",
@@ -435,36 +462,38 @@ def _picked(record: SegmentRecord, payload: bytes, selection: Wanted) -> list[Ch
 
 @contextmanager
 def open_logged(
-    restore_point: Moment, *, ports: RestorePointDependencies, history: KeptHistory = AS_KEPT
+    restore_point: RestorePoint, *, dependencies: RestorePointDependencies, history: HistoryRetention = DEFAULT_HISTORY
 ) -> Iterator[LoggedDatabase]:
     """Yield the database of a restore point, opened for reading objects."""
     with (
-        open_moment(restore_point, ports=ports, history=history) as built,
+        open_restore_point(restore_point, dependencies=dependencies, history=history) as built,
         boltdb.open_versions(built.path) as versions,
     ):
-        name = f"{restore_point.snapshot.id} plus {count(built.changes, 'change')}"
+        name = f"{restore_point.snapshot.id} plus {format_count(built.changes, 'change')}"
         yield LoggedDatabase(versions, name, built.at)
 
 
-def _version(change: Change) -> KeyVersion:
+def _version(change: ChangeEvent) -> KeyVersion:
     return KeyVersion.parse(change.record, deleted_at=change.revision if change.is_deletion else None)
 
 
-def _is_looked_for(key: bytes, selection: Wanted) -> bool:
+def _is_relevant(key: bytes, selection: ObjectSelector) -> bool:
     """Return whether a key matches the selection. Short-lived objects match only if they are selected by name."""
-    location = ANY_PREFIX.place_of(key)
-    if location is None or not selection.may_be_at(location):
+    location = ANY_PREFIX.parse_key(key)
+    if location is None or not selection.may_match_parsed_key(location):
         return False
-    return bool(selection.names) or location.own_resource not in BY_THEMSELVES
+    return bool(selection.names) or location.built_in_resource not in ROUTINELY_DELETED_RESOURCES
 
 
-def _is_going(change: Change) -> bool:
+def _is_terminating(change: ChangeEvent) -> bool:
     version = _version(change)
-    stored_object = read_object(version.key, version.value) if version.value and may_be_going(version.value) else None
-    return stored_object is not None and stored_object.is_going
+    stored_object = (
+        read_object(version.key, version.value) if version.value and may_be_terminating(version.value) else None
+    )
+    return stored_object is not None and stored_object.is_terminating
 
 
-def _has_labels(change: Change, selection: Wanted) -> bool:
+def _has_labels(change: ChangeEvent, selection: ObjectSelector) -> bool:
     version = _version(change)
     stored_object = read_object(version.key, version.value or b"")
     return stored_object is not None and all(
@@ -472,17 +501,22 @@ def _has_labels(change: Change, selection: Wanted) -> bool:
     )
 
 
-def _forget_older(versions: FileVersions, key: bytes) -> int:
+def _hide_older_history(versions: FileVersions, key: bytes) -> int:
     """Hide the history that is more than `_HISTORY_WINDOW` older than the deletion of `key`, as compaction would.
 
     Returns the last revision before the deletion started.
     """
-    recent = recent_deletions(versions.changes())
+    recent = find_recent_deletions(versions.changes())
     deletion = recent.deletions.get(key)
     if deletion is None:
         return versions.revision
-    started_at = recent.clock.time_of(deletion.before)
+    started_at = recent.revision_times.time_of(deletion.last_good_revision)
     if started_at is not None:
-        index = min(bisect_left(recent.clock.moments, started_at - _MINUTES), len(recent.clock.moments) - 1)
-        versions.compact_revision = max(versions.compact_revision, min(recent.clock.revisions[index], deletion.before))
-    return deletion.before
+        index = min(
+            bisect_left(recent.revision_times.timestamps, started_at - _HISTORY_WINDOW),
+            len(recent.revision_times.timestamps) - 1,
+        )
+        versions.compact_revision = max(
+            versions.compact_revision, min(recent.revision_times.revisions[index], deletion.last_good_revision)
+        )
+    return deletion.last_good_revision

@@ -6,25 +6,25 @@ from contextlib import suppress
 from functools import cached_property
 from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 
-from etcd_dr.domain.objects.preparing import (
+from etcd_dr.domain.objects.preparation import (
     CLUSTER_IP,
     CLUSTER_IPS,
     HEALTH_PORT,
     NODE_PORTS,
-    as_stranger,
-    for_create,
-    refuses_address,
+    is_address_error,
+    prepare_for_create,
+    with_temporary_name,
 )
-from etcd_dr.domain.objects.resources import Resource, Resources
+from etcd_dr.domain.objects.resources import ApiResource, ApiResources
 from etcd_dr.domain.objects.stored import SPEC, StoredObject
 from etcd_dr.errors import ApiDenied, ApiUnreachable, KubernetesError
-from etcd_dr.ports.kubernetes import Document, ObjectServer
+from etcd_dr.ports.kubernetes import KubernetesObject, ObjectServer
 
-_MOST_BITS = 20
+_MAX_RANGE_BITS = 20
 """The host bits of the largest range that kube-apiserver accepts for --service-cluster-ip-range."""
 
 
-class Addresses:
+class ServiceAddresses:
     """Checks whether a stored Service's cluster IPs and node ports are still available.
 
     Conflicts are detected in a cached list of all Services, so that the current owner can be reported. A dry run covers
@@ -32,21 +32,21 @@ class Addresses:
     ranges are read from ServiceCIDR objects. On older versions, the single range is estimated from its first address.
     """
 
-    def __init__(self, server: ObjectServer, resources: Resources) -> None:
+    def __init__(self, server: ObjectServer, resources: ApiResources) -> None:
         self._server = server
-        self._resource = resources.of_kind("", "Service")
-        self._range_resource = resources.of_kind("networking.k8s.io", "ServiceCIDR")
+        self._resource = resources.for_kind("", "Service")
+        self._range_resource = resources.for_kind("networking.k8s.io", "ServiceCIDR")
 
     @cached_property
-    def _services(self) -> dict[str, Document]:
+    def _services(self) -> dict[str, KubernetesObject]:
         """The specs of all live Services by NAMESPACE/NAME, or an empty dictionary if listing is forbidden."""
-        listed = self._listed(self._resource)
+        listed = self._list_if_allowed(self._resource)
         return {
             f"{service['metadata'].get('namespace')}/{service['metadata']['name']}": service["spec"]
             for service in listed
         }
 
-    def _listed(self, resource: Resource | None) -> list[Document]:
+    def _list_if_allowed(self, resource: ApiResource | None) -> list[KubernetesObject]:
         with suppress(ApiDenied):
             return list(self._server.list(resource)) if resource is not None else []
         return []
@@ -63,55 +63,61 @@ class Addresses:
     @cached_property
     def _ranges(self) -> tuple[IPv4Network | IPv6Network, ...]:
         """The cluster IP ranges, or an empty tuple if they are unknown."""
-        listed = self._listed(self._range_resource)
+        listed = self._list_if_allowed(self._range_resource)
         return tuple(
             ip_network(cidr) for service_cidr in listed for cidr in (service_cidr.get("spec") or {}).get("cidrs") or ()
         )
 
-    def _foreign(self, address: str) -> str:
+    def _out_of_range_reason(self, address: str) -> str:
         """Return a message if an address is known to be outside the ranges of its IP family, or an empty string."""
         ranges = [network for network in self._ranges if network.version == ip_address(address).version]
         if ranges and not any(ip_address(address) in network for network in ranges):
             return f"address {address} is outside this cluster's Service ranges ({', '.join(map(str, ranges))})"
         first = self._services.get("default/kubernetes", {}).get("clusterIP")
-        if self._range_resource is None and first and not _may_follow(address, first):
+        if self._range_resource is None and first and not _may_be_in_range(address, first):
             return f"address {address} is outside this cluster's Service range, which starts at {first}"
         return ""
 
-    def lost(self, found: StoredObject) -> str:
+    def unavailable_reason(self, stored: StoredObject) -> str:
         """Return a message if one of a Service's addresses is in use or out of range, or an empty string."""
         # The old Service can still exist while its namespace is terminating.
-        service_name = f"{found.namespace}/{found.name}"
-        addresses = dict.fromkeys((found.body.text(SPEC, CLUSTER_IP), *found.body.texts(SPEC, CLUSTER_IPS)))
+        service_name = f"{stored.namespace}/{stored.name}"
+        addresses = dict.fromkeys((stored.body.text(SPEC, CLUSTER_IP), *stored.body.texts(SPEC, CLUSTER_IPS)))
         descriptions: dict[str | int, str] = {
             address: f"address {address}" for address in addresses if address not in ("", "None")
         }
-        descriptions |= {port: f"node port {port}" for port in found.body.numbers(SPEC, *NODE_PORTS) if port}
-        descriptions |= {port: f"health check port {port}" for port in found.body.numbers(SPEC, HEALTH_PORT) if port}
+        descriptions |= {port: f"node port {port}" for port in stored.body.numbers(SPEC, *NODE_PORTS) if port}
+        descriptions |= {port: f"health check port {port}" for port in stored.body.numbers(SPEC, HEALTH_PORT) if port}
         for address, description in descriptions.items():
             if self._owners.get(address, service_name) != service_name:
                 return f"{description} is now used by {self._owners[address]}"
         reasons = (
-            reason for address in descriptions if isinstance(address, str) and (reason := self._foreign(address))
+            reason
+            for address in descriptions
+            if isinstance(address, str) and (reason := self._out_of_range_reason(address))
         )
         return next(reasons, "")
 
-    def refusal(self, found: StoredObject, *, is_there: bool) -> str:
+    def dry_run_error(self, stored: StoredObject, *, namespace_exists: bool) -> str:
         """Create a Service in a dry run, and return the error message about its addresses or an empty string."""
         if self._resource is None:
             return ""
-        sent = for_create(found, living_owners=()) if is_there else as_stranger(found, token=found.uid)
+        sent = (
+            prepare_for_create(stored, live_owner_uids=())
+            if namespace_exists
+            else with_temporary_name(stored, token=stored.uid)
+        )
         body = sent.encoded(api_version=self._resource.api_version)
         try:
             self._server.create(self._resource, sent.namespace, body, dry_run=True)
         except KubernetesError as error:
             if isinstance(error, ApiUnreachable) and error.is_gone:
                 raise
-            return error.message.replace(sent.name, found.name) if refuses_address(error.message) else ""
+            return error.message.replace(sent.name, stored.name) if is_address_error(error.message) else ""
         return ""
 
 
-def _may_follow(address: str, first: str) -> bool:
+def _may_be_in_range(address: str, first: str) -> bool:
     """Return whether `address` could be in the range whose first usable address is `first`.
 
     A range is aligned to its size, so its start gives an upper bound for the size.
@@ -120,5 +126,5 @@ def _may_follow(address: str, first: str) -> bool:
     first_address = ip_address(first)
     range_start = int(first_address) - 1
     return candidate.version != first_address.version or 0 <= int(candidate) - range_start < min(
-        range_start & -range_start, 1 << _MOST_BITS
+        range_start & -range_start, 1 << _MAX_RANGE_BITS
     )

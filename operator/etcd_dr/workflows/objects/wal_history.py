@@ -18,32 +18,32 @@ from etcd_dr.boltdb.peek import FileVersions
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.objects.wal_replay import (
     UNKNOWN,
-    Followed,
     KeyChange,
     KeyStates,
-    Life,
-    Stored,
-    follow,
-    keys_of,
-    singles_of,
+    LiveKeyState,
+    StoredRevisions,
+    WalReplayResult,
+    flatten_operations,
+    replay_wal,
+    request_keys,
 )
-from etcd_dr.domain.protobuf import encoded_field, message_of, signed
-from etcd_dr.domain.wal_requests import Delete, Put, Revoke, Step, Txn, read_request
-from etcd_dr.domain.write_ahead_log import LogFile, read_log_file
+from etcd_dr.domain.protobuf import encode_field, parse_protobuf, to_int64
+from etcd_dr.domain.wal_requests import WalDelete, WalLeaseRevoke, WalOperation, WalPut, WalTxn, parse_wal_request
+from etcd_dr.domain.write_ahead_log import ParsedWalFile, parse_wal_file
 from etcd_dr.errors import RevisionUnavailable
 from etcd_dr.hints import ShellCommand, hint
 
-_NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
+_WAL_FILE_NAME = re.compile(r"[0-9a-f]{16}-[0-9a-f]{16}\.wal")
 _OFFSET_BITS = 40
-_MOST_TRIES = 5
-_Entry = tuple[int, int, int, int]
+_MAX_OPEN_ATTEMPTS = 5
+_EntryLocation = tuple[int, int, int, int]
 """A WAL entry's Raft index, its file number, and the start and end offsets of its data in that file."""
 _IN_DATABASE = -1
 """The placeholder WAL offset of a value that is stored only in the database."""
 
 
 @dataclass
-class MemberLog:
+class MemberWal:
     """The last contiguous range of entries in a member's write-ahead log (WAL).
 
     A WAL can have gaps, because a lagging member receives a snapshot instead of the entries that it missed. Entries are
@@ -60,46 +60,46 @@ class MemberLog:
     first: int = 0
     last: int = 0
     commit: int = 0
-    is_whole: bool = False
+    is_complete: bool = False
     problems: list[str] = field(default_factory=list)
     _files: Sequence[int] = ()
-    _entries: list[_Entry] = field(default_factory=list)
+    _entries: list[_EntryLocation] = field(default_factory=list)
 
     @cached_property
-    def steps(self) -> list[tuple[int, Step]]:
+    def steps(self) -> list[tuple[int, WalOperation]]:
         """All requests that affect keys, each with its Raft index. Raises OSError if a file cannot be read."""
         return self._read(self._entries)
 
-    def steps_after(self, index: int) -> list[tuple[int, Step]]:
+    def steps_after(self, index: int) -> list[tuple[int, WalOperation]]:
         """Read only the requests after a Raft index. Raises OSError if a file cannot be read."""
         return self._read(self._entries[bisect_right(self._entries, index, key=itemgetter(0)) :])
 
-    def _read(self, entries: Sequence[_Entry]) -> list[tuple[int, Step]]:
+    def _read(self, entries: Sequence[_EntryLocation]) -> list[tuple[int, WalOperation]]:
         names: dict[bytes, bytes] = {}
         steps = []
         for number, group in groupby(entries, key=itemgetter(1)):
             file_entries = list(group)
             start = file_entries[0][2]
             end = file_entries[-1][3]
-            raw = _all_of(self._files[number], start, end)
+            raw = _read_range(self._files[number], start, end)
             base = (number << _OFFSET_BITS) + start
             for index, _, at, stop in file_entries:
-                if (step := read_request(raw, at - start, stop - start, base=base, names=names)) is not None:
+                if (step := parse_wal_request(raw, at - start, stop - start, base=base, key_cache=names)) is not None:
                     steps.append((index, step))
         return steps
 
-    def value(self, put: Put) -> bytes:
+    def value(self, put: WalPut) -> bytes:
         """Read the value of a put request from the WAL. Raises OSError if the file cannot be read."""
-        number, offset = divmod(put.place, 1 << _OFFSET_BITS)
+        number, offset = divmod(put.value_offset, 1 << _OFFSET_BITS)
         return os.pread(self._files[number], put.size_bytes, offset) if put.size_bytes else b""
 
-    def take(self, found: LogFile, *, number: int) -> None:
+    def add_file(self, log_file: ParsedWalFile, *, number: int) -> None:
         """Append the entries of the next WAL file."""
         if not self.first:
-            self.is_whole = not found.is_restored
-        for index, start, end in found.entries:
+            self.is_complete = not log_file.is_restored
+        for index, start, end in log_file.entries:
             if not self.first or not self.first <= index <= self.last + 1:
-                self.is_whole = index == 1 and self.is_whole and not self.first
+                self.is_complete = index == 1 and self.is_complete and not self.first
                 self._entries.clear()
                 self.first = index
             while index <= self.last and self._entries and self._entries[-1][0] >= index:
@@ -107,10 +107,10 @@ class MemberLog:
             self.last = index
             if start < end:
                 self._entries.append((index, number, start, end))
-        self.commit = max(self.commit, found.commit)
+        self.commit = max(self.commit, log_file.commit)
 
 
-def _all_of(file: int, start: int, end: int) -> bytes:
+def _read_range(file: int, start: int, end: int) -> bytes:
     """Read the bytes between two file offsets. This needs a loop, because one `pread` call returns at most 2 GB."""
     buffer = bytearray()
     while start + len(buffer) < end and (chunk := os.pread(file, end - start - len(buffer), start + len(buffer))):
@@ -118,13 +118,13 @@ def _all_of(file: int, start: int, end: int) -> bytes:
     return bytes(buffer)
 
 
-def _log_files(directory: Path) -> list[Path]:
+def list_wal_files(directory: Path) -> list[Path]:
     """Return the WAL files in a directory, oldest first. Raises OSError if the directory cannot be listed."""
-    return sorted(path for path in directory.iterdir() if _NAME.fullmatch(path.name))
+    return sorted(path for path in directory.iterdir() if _WAL_FILE_NAME.fullmatch(path.name))
 
 
 @contextmanager
-def open_log(directory: Path, *, stop: Callable[[], object]) -> Iterator[MemberLog]:
+def open_wal(directory: Path, *, stop: Callable[[], object]) -> Iterator[MemberWal]:
     """Open the WAL in a directory for the duration of the context.
 
     The files are not memory-mapped, because etcd truncates a file when it starts the next one. They are kept open, so
@@ -133,25 +133,25 @@ def open_log(directory: Path, *, stop: Callable[[], object]) -> Iterator[MemberL
     Raises OSError if a file cannot be read. Exceptions from `stop` propagate.
     """
     with ExitStack() as stack:
-        files = _opened(directory, stack)
-        log = MemberLog(_files=[fd for _, fd in files])
+        files = _open_wal_files(directory, stack)
+        log = MemberWal(_files=[fd for _, fd in files])
         for number, (path, fd) in enumerate(files):
             stop()
             with open(fd, "rb", closefd=False) as file:
                 raw = file.read()
-            log_file = read_log_file(raw)
+            log_file = parse_wal_file(raw)
             del raw
             if log_file.problem and number < len(files) - 1:
                 log.problems.append(f"{path.name}: {log_file.problem}")
-            log.take(log_file, number=number)
+            log.add_file(log_file, number=number)
         yield log
 
 
-def _opened(directory: Path, stack: ExitStack) -> list[tuple[Path, int]]:
-    for _ in range(_MOST_TRIES):
+def _open_wal_files(directory: Path, stack: ExitStack) -> list[tuple[Path, int]]:
+    for _ in range(_MAX_OPEN_ATTEMPTS):
         files: list[tuple[Path, int]] = []
         try:
-            for path in _log_files(directory):
+            for path in list_wal_files(directory):
                 fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC | os.O_NONBLOCK)
                 stack.callback(os.close, fd)
                 files.append((path, fd))
@@ -162,7 +162,7 @@ def _opened(directory: Path, stack: ExitStack) -> list[tuple[Path, int]]:
 
 
 @contextmanager
-def _uncollected() -> Iterator[None]:
+def exempt_from_gc() -> Iterator[None]:
     """Disable garbage collection inside the block, and freeze all surviving objects afterward.
 
     Reading a WAL creates millions of objects without reference cycles, which are expensive to scan. The caller must
@@ -178,7 +178,7 @@ def _uncollected() -> Iterator[None]:
             gc.enable()
 
 
-class LogVersions:
+class WalHistory:
     """A `KeyHistory` that combines a member's WAL with its database, if the database is available.
 
     The database provides all versions since its last compaction. The WAL provides the committed changes after
@@ -191,7 +191,7 @@ class LogVersions:
 
     def __init__(
         self,
-        log: MemberLog,
+        log: MemberWal,
         database: FileVersions | None,
         *,
         applied: int = 0,
@@ -202,14 +202,14 @@ class LogVersions:
         self._applied = applied
         self._on_undecided = on_undecided
         if database is None:
-            keys = KeyStates({}, knows_all=log.is_whole)
+            keys = KeyStates({}, is_complete=log.is_complete)
             steps = [step for index, step in log.steps if index <= log.commit]
-            self._newer = follow(steps, keys, begin=1 if log.is_whole else None)
+            self._newer = replay_wal(steps, keys, start_revision=1 if log.is_complete else None)
         else:
             steps = self._newer_steps(applied)
-            keys = KeyStates(_stored_lives(database, steps), knows_all=True)
-            self._newer = follow(steps, keys, begin=database.revision)
-        self.revision = max(self._newer.end, 1)
+            keys = KeyStates(_initial_key_states(database, steps), is_complete=True)
+            self._newer = replay_wal(steps, keys, start_revision=database.revision)
+        self.revision = max(self._newer.end_revision, 1)
         if self._newer.undecided:
             on_undecided(self._newer.undecided)
 
@@ -222,42 +222,42 @@ class LogVersions:
     def compact_revision(self) -> int:
         """The oldest revision whose state is known."""
         if self._database is None:
-            return 0 if self._log.is_whole else self._newer.begin
-        if self._past.changes:
-            return 0 if self._log.is_whole else min(self._past.begin, self._database.compact_revision)
+            return 0 if self._log.is_complete else self._newer.start_revision
+        if self._older.changes:
+            return 0 if self._log.is_complete else min(self._older.start_revision, self._database.compact_revision)
         return self._database.compact_revision
 
     @cached_property
-    def _past(self) -> Followed:
+    def _older(self) -> WalReplayResult:
         """The WAL changes that were compacted out of the database.
 
         They are loaded lazily, because they make up most of the WAL and are not needed to list live keys.
         """
         if self._database is None:
-            return Followed()
-        with _uncollected():
-            replay = self._compacted(self._database, self._applied)
+            return WalReplayResult()
+        with exempt_from_gc():
+            replay = self._replay_compacted(self._database, self._applied)
         if replay.undecided:
             self._on_undecided(replay.undecided)
         return replay
 
-    def _newer_steps(self, applied: int) -> list[Step]:
+    def _newer_steps(self, applied: int) -> list[WalOperation]:
         if self._log.first > applied + 1:
             return []  # Entries are missing between the database and the WAL.
         return [step for index, step in self._log.steps_after(applied) if index <= self._log.commit]
 
-    def _compacted(self, database: FileVersions, applied: int) -> Followed:
+    def _replay_compacted(self, database: FileVersions, applied: int) -> WalReplayResult:
         """Replay the WAL and return the changes up to the database's compaction revision."""
         steps = [step for index, step in self._log.steps if index <= applied]
         if not steps or database.compact_revision <= 0:
-            return Followed()
-        is_complete = self._log.is_whole
-        replay = follow(
+            return WalReplayResult()
+        is_complete = self._log.is_complete
+        replay = replay_wal(
             steps,
-            KeyStates({}, knows_all=is_complete),
-            begin=1 if is_complete else None,
-            end=database.revision if self._log.last >= applied else None,
-            stored=lambda: _stored(database, database.revision - len(steps)),
+            KeyStates({}, is_complete=is_complete),
+            start_revision=1 if is_complete else None,
+            end_revision=database.revision if self._log.last >= applied else None,
+            load_revisions=lambda: _revisions_by_value(database, database.revision - len(steps)),
         )
         end = bisect_right(replay.changes, database.compact_revision, key=attrgetter("revision"))
         del replay.changes[end:]
@@ -268,9 +268,9 @@ class LogVersions:
         yield from self._versions(self._newer)
         if self._database is not None:
             yield from self._database.changes()
-        yield from self._versions(self._past)
+        yield from self._versions(self._older)
 
-    def _versions(self, replay: Followed) -> Iterator[KeyVersion]:
+    def _versions(self, replay: WalReplayResult) -> Iterator[KeyVersion]:
         return (self._version(change) for change in reversed(replay.changes) if change.is_certain)
 
     def live(self) -> Iterator[tuple[bytes, memoryview]]:
@@ -279,8 +279,8 @@ class LogVersions:
         for change in reversed(self._newer.changes):
             if change.key not in changed_keys:
                 changed_keys.add(change.key)
-                if change.life is not None:
-                    yield change.key, memoryview(_record(self._version(change), change.life))
+                if change.state is not None:
+                    yield change.key, memoryview(_encode_key_value(self._version(change), change.state))
         if self._database is not None:
             yield from (pair for pair in self._database.live() if pair[0] not in changed_keys)
 
@@ -288,7 +288,7 @@ class LogVersions:
         """Return an iterator over the live keys."""
         return (key for key, _ in self.live())
 
-    def at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
+    def versions_at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
         """Return the version of each key at its requested revision, omitting keys that were absent or are unknown.
 
         Raises RevisionUnavailable if a revision is older than `compact_revision`.
@@ -304,22 +304,24 @@ class LogVersions:
         versions: dict[bytes, KeyVersion] = {}
         unresolved: dict[bytes, int] = {}
         for key, revision in wanted.items():
-            change = _last(self._by_key[0].get(key, ()), revision)
+            change = _last_change(self._by_key[0].get(key, ()), revision)
             if change is None:
                 unresolved[key] = revision
-            elif change.life is not None:
+            elif change.state is not None:
                 versions[key] = self._version(change)
         if self._database is None or not unresolved:
             return versions
         oldest = self._database.compact_revision
         newest = self._database.revision
-        stored = self._database.at({key: min(max(revision, oldest), newest) for key, revision in unresolved.items()})
+        stored = self._database.versions_at(
+            {key: min(max(revision, oldest), newest) for key, revision in unresolved.items()}
+        )
         for key, revision in unresolved.items():
             if key in stored and stored[key].revision <= revision:
                 versions[key] = stored[key]
             elif revision < oldest:
-                change = _last(self._by_key[1].get(key, ()), revision)
-                if change is not None and change.life is not None:
+                change = _last_change(self._by_key[1].get(key, ()), revision)
+                if change is not None and change.state is not None:
                     versions[key] = self._version(change)
         return versions
 
@@ -327,58 +329,58 @@ class LogVersions:
     def _by_key(self) -> tuple[dict[bytes, list[KeyChange]], dict[bytes, list[KeyChange]]]:
         """Two indexes of WAL changes by key, for the changes newer than the database and for the compacted changes."""
         indexes: tuple[dict[bytes, list[KeyChange]], dict[bytes, list[KeyChange]]] = ({}, {})
-        for by_key, replay in zip(indexes, (self._newer, self._past), strict=True):
+        for by_key, replay in zip(indexes, (self._newer, self._older), strict=True):
             for change in replay.changes:
                 by_key.setdefault(change.key, []).append(change)
         return indexes
 
     def _version(self, change: KeyChange) -> KeyVersion:
-        life = change.life
+        life = change.state
         if life is None:
             return KeyVersion(change.key, change.revision, None)
         created = 0 if life.created == UNKNOWN else life.created
         version = 0 if life.version == UNKNOWN else life.version
         return KeyVersion(change.key, change.revision, self._value(change.key, life.put), created, version)
 
-    def _value(self, key: bytes, put: Put) -> bytes | None:
-        if put.place != _IN_DATABASE or self._database is None:
+    def _value(self, key: bytes, put: WalPut) -> bytes | None:
+        if put.value_offset != _IN_DATABASE or self._database is None:
             return self._log.value(put)
-        return self._database.at({key: self._database.revision})[key].value
+        return self._database.versions_at({key: self._database.revision})[key].value
 
 
-def _stored_lives(database: FileVersions, steps: Sequence[Step]) -> dict[bytes, Life | None]:
+def _initial_key_states(database: FileVersions, steps: Sequence[WalOperation]) -> dict[bytes, LiveKeyState | None]:
     """Return the database's state of each key that is needed to replay `steps`."""
     if not steps:
         return {}
-    operations = [operation for step in steps for operation in singles_of(step)]
-    keys = {key for step in steps for key in keys_of(step)}
-    keys |= {condition.key for step in steps if isinstance(step, Txn) for condition in step.conditions}
-    leases = {operation.lease for operation in operations if isinstance(operation, Revoke)}
+    operations = [operation for step in steps for operation in flatten_operations(step)]
+    keys = {key for step in steps for key in request_keys(step)}
+    keys |= {condition.key for step in steps if isinstance(step, WalTxn) for condition in step.conditions}
+    leases = {operation.lease for operation in operations if isinstance(operation, WalLeaseRevoke)}
     ranges = [
-        (operation.key, operation.end) for operation in operations if isinstance(operation, Delete) and operation.end
+        (operation.key, operation.end) for operation in operations if isinstance(operation, WalDelete) and operation.end
     ]
-    states: dict[bytes, Life | None] = {}
+    states: dict[bytes, LiveKeyState | None] = {}
     for key, record in database.live():
         if not leases and not ranges and len(states) == len(keys):
             break
         if key in keys or leases or any(key >= start and (end == b"\0" or key < end) for start, end in ranges):
-            message = message_of(record)
+            message = parse_protobuf(record)
             numbers = message.integers
-            value = message.texts.get(5, b"")
-            lease = signed(numbers.get(6, 0))
-            put = Put(key, _IN_DATABASE, len(value), hash(value), lease)
+            value = message.byte_strings.get(5, b"")
+            lease = to_int64(numbers.get(6, 0))
+            put = WalPut(key, _IN_DATABASE, len(value), hash(value), lease)
             if key in keys or ranges or lease in leases:
-                states[key] = Life(numbers.get(3, 0), numbers.get(2, 0), numbers.get(4, 0), lease, put)
+                states[key] = LiveKeyState(numbers.get(3, 0), numbers.get(2, 0), numbers.get(4, 0), lease, put)
     return states
 
 
-def _last(changes: list[KeyChange] | tuple[()], revision: int) -> KeyChange | None:
+def _last_change(changes: list[KeyChange] | tuple[()], revision: int) -> KeyChange | None:
     """Return the last change at or before a revision, or None."""
     index = bisect_right(changes, revision, key=attrgetter("revision"))
     return changes[index - 1] if index else None
 
 
-def _stored(database: FileVersions, since: int) -> Stored:
+def _revisions_by_value(database: FileVersions, since: int) -> StoredRevisions:
     """Map the key and value hash of each recent record to its revision. Ambiguous, repeated writes are omitted."""
     revisions: dict[tuple[bytes, int], int] = {}
     live = (KeyVersion.parse(record) for _, record in database.live())
@@ -389,12 +391,12 @@ def _stored(database: FileVersions, since: int) -> Stored:
     return {fingerprint: revision for fingerprint, revision in revisions.items() if revision}
 
 
-def _record(version: KeyVersion, life: Life) -> bytes:
+def _encode_key_value(version: KeyVersion, life: LiveKeyState) -> bytes:
     """Encode a key version as an mvccpb.KeyValue message, which is etcd's storage format."""
     numbers = ((2, version.create_revision), (3, version.revision), (4, version.version))
-    record = encoded_field(1, version.key)
-    record += b"".join(encoded_field(number, value) for number, value in numbers if value)
-    record += encoded_field(5, version.value or b"")
+    record = encode_field(1, version.key)
+    record += b"".join(encode_field(number, value) for number, value in numbers if value)
+    record += encode_field(5, version.value or b"")
     if life.lease:
-        record += encoded_field(6, life.lease)
+        record += encode_field(6, life.lease)
     return record

@@ -20,31 +20,42 @@ from dataclasses import dataclass, field, replace
 from threading import Lock
 from typing import Any
 
-from etcd_dr.domain.objects.body import Body, Step
-from etcd_dr.domain.objects.deletions import DEFINITIONS
-from etcd_dr.domain.objects.holds import SLOW_WAY_ON, Hold, way_past_webhook, what_holds
-from etcd_dr.domain.objects.plan import ObjectAction, Outcome, Planned, Restored, needed
-from etcd_dr.domain.objects.preparing import (
-    OURS,
+from etcd_dr.domain.objects.blockers import (
+    SLOW_SERVER_HINT,
+    ObjectBlocker,
+    diagnose_stuck_deletion,
+    webhook_failure_hint,
+)
+from etcd_dr.domain.objects.body import ObjectBody, ObjectField
+from etcd_dr.domain.objects.deletions import CRD_RESOURCE
+from etcd_dr.domain.objects.plan import (
+    ObjectAction,
+    ObjectOutcome,
+    ObjectRestoreResult,
+    PlannedObject,
+    prerequisites_of,
+)
+from etcd_dr.domain.objects.preparation import (
+    FIELD_MANAGER,
     VOLUME_NAME,
-    Entry,
-    as_stranger,
-    for_create,
-    for_replace,
-    label_of,
+    ManagedFieldsEntry,
+    field_manager_key,
+    is_ip_family_error,
     managed_fields,
-    managers_of_both,
-    refuses_family,
+    merge_managed_fields,
+    prepare_for_create,
+    prepare_for_replace,
+    replace_uids,
     waits_for_volume,
     with_new_addresses,
     with_new_families,
-    with_new_uids,
+    with_temporary_name,
 )
-from etcd_dr.domain.objects.readable import changes_told
-from etcd_dr.domain.objects.resources import Resource, Resources
-from etcd_dr.domain.objects.rules import Word, is_adopted
-from etcd_dr.domain.objects.stored import MANAGERS, METADATA, SPEC, Identity, Owner, StoredObject
-from etcd_dr.domain.text import count, for_count
+from etcd_dr.domain.objects.readable import summarize_changes
+from etcd_dr.domain.objects.resources import ApiResource, ApiResources
+from etcd_dr.domain.objects.rules import RestoreApproval, is_adopted
+from etcd_dr.domain.objects.stored import MANAGED_FIELDS, METADATA, SPEC, ObjectIdentity, OwnerReference, StoredObject
+from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.errors import (
     ApiDenied,
     ApiSlow,
@@ -56,13 +67,13 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
-from etcd_dr.ports.kubernetes import Document, ObjectServer
-from etcd_dr.workflows.objects.dry_run import compare, in_version_of, seen
-from etcd_dr.workflows.objects.plan import claim_made_anew
+from etcd_dr.ports.kubernetes import KubernetesObject, ObjectServer
+from etcd_dr.workflows.objects.dry_run import compare, convert_for_server, get_if_readable
+from etcd_dr.workflows.objects.plan import detect_recreated_pvc
 
-_SERVED_SECONDS = 30.0
+_CRD_TIMEOUT_SECONDS = 30.0
 _ATTEMPTS = 5
-_REFUSALS = (ApiDenied, ResourceConflict, ResourceInvalid, ResourceMissing)
+_REJECTION_ERRORS = (ApiDenied, ResourceConflict, ResourceInvalid, ResourceMissing)
 
 
 @dataclass
@@ -75,47 +86,47 @@ class ObjectWriter:
     server: ObjectServer
     pause: Pause
     context: Context
-    resources: Resources
+    resources: ApiResources
     uids: dict[str, str] = field(default_factory=dict)
     """Maps the stored UID of each existing object to its live UID."""
-    created: dict[Identity, str] = field(default_factory=dict)
+    created: dict[ObjectIdentity, str] = field(default_factory=dict)
     """The UIDs of the objects that this writer created."""
-    _unheard: dict[Identity, str] = field(default_factory=dict)
+    _unconfirmed_creates: dict[ObjectIdentity, str] = field(default_factory=dict)
     """The field manager used in each create request that got no response but may have succeeded."""
-    _gone: set[str] = field(default_factory=set)
+    _missing_owners: set[str] = field(default_factory=set)
     """The stored UIDs of owners that are missing or unreadable."""
-    _discovery: Lock = field(default_factory=Lock)
+    _discovery_lock: Lock = field(default_factory=Lock)
 
-    def resource_of(self, found: StoredObject) -> Resource | None:
+    def resource_of(self, stored: StoredObject) -> ApiResource | None:
         """Return an object's API resource, or None. An unknown kind triggers rediscovery, as its CRD may be new."""
         cached = self.resources
-        if cached.of(found) is None:
-            with self._discovery:
+        if cached.for_object(stored) is None:
+            with self._discovery_lock:
                 if self.resources is cached:  # Otherwise, another thread has just refreshed the resources.
-                    self.resources = self.server.resources(afresh=True)
-        return self.resources.of(found)
+                    self.resources = self.server.resources(refresh=True)
+        return self.resources.for_object(stored)
 
-    def is_ours(self, found: StoredObject, live: Document) -> bool:
+    def has_created(self, stored: StoredObject, live: KubernetesObject) -> bool:
         """Return whether this writer created a live object, even if the response to the request was lost."""
         uid = str(live["metadata"]["uid"])
-        manager = self._unheard.get(found.identity)
+        manager = self._unconfirmed_creates.get(stored.identity)
         managers = live["metadata"].get("managedFields") or ()
-        if manager and any(label_of(entry) == (manager, "Update", None) for entry in managers):
-            self.uids[found.uid] = self.created[found.identity] = uid
-        return self.created.get(found.identity) == uid
+        if manager and any(field_manager_key(entry) == (manager, "Update", None) for entry in managers):
+            self.uids[stored.uid] = self.created[stored.identity] = uid
+        return self.created.get(stored.identity) == uid
 
-    def create(self, planned: Planned, resource: Resource) -> Restored:
-        stored = planned.found
-        owners = {owner.uid for owner in stored.owners if self._lives(owner, stored)}
-        manager = _written_as(managed_fields(stored))
+    def create(self, planned: PlannedObject, resource: ApiResource) -> ObjectRestoreResult:
+        stored = planned.stored
+        owners = {owner.uid for owner in stored.owners if self._owner_exists(owner, stored)}
+        manager = _choose_field_manager(managed_fields(stored))
         try:
             created = self.server.create(
-                resource, stored.namespace, self._new(stored, resource, owners), manager=manager
+                resource, stored.namespace, self._encode_for_create(stored, resource, owners), manager=manager
             )
         except (ApiSlow, ResourceConflict) as error:
             # A retried request can conflict with its own first attempt.
             if isinstance(error, ApiSlow) or "attempts" in error.context:
-                self._unheard[stored.identity] = manager
+                self._unconfirmed_creates[stored.identity] = manager
             raise
         self.uids[stored.uid] = self.created[stored.identity] = str(created["metadata"]["uid"])
         missing_owners = [
@@ -126,135 +137,144 @@ class ObjectWriter:
         detail = planned.reason
         if missing_owners:
             names = ", ".join(missing_owners)
-            detail = for_count(
+            detail = singular_or_plural(
                 len(missing_owners),
                 f"the object was created without its owner {names}, which could not be found",
                 f"the object was created without its owners {names}, which could not be found",
             )
         return self.complete(replace(planned, reason=detail), created, resource)
 
-    def would_create(self, found: StoredObject, resource: Resource) -> None:
+    def dry_run_create(self, stored: StoredObject, resource: ApiResource) -> None:
         """Create an object in a dry run. Raises KubernetesError if the server rejects it."""
-        self.server.create(resource, found.namespace, self._new(found, resource, ()), dry_run=True)
+        self.server.create(resource, stored.namespace, self._encode_for_create(stored, resource, ()), dry_run=True)
 
-    def _new(self, stored: StoredObject, resource: Resource, owners: Container[str]) -> bytes:
-        served = in_version_of(resource, for_create(stored, living_owners=owners))
-        body = served.with_body(served.body.without(METADATA, MANAGERS)).encoded(api_version=resource.api_version)
-        return with_new_uids(body, self.uids)
+    def _encode_for_create(self, stored: StoredObject, resource: ApiResource, owners: Container[str]) -> bytes:
+        served = convert_for_server(resource, prepare_for_create(stored, live_owner_uids=owners))
+        body = served.with_body(served.body.without(METADATA, MANAGED_FIELDS)).encoded(api_version=resource.api_version)
+        return replace_uids(body, self.uids)
 
-    def complete(self, planned: Planned, created: Document, resource: Resource) -> Restored:
+    def complete(self, planned: PlannedObject, created: KubernetesObject, resource: ApiResource) -> ObjectRestoreResult:
         """Restore the state that a create request cannot set, such as the status and the volume binding.
 
         The object already exists, so it is reported as created even if these updates are denied.
         """
-        stored = planned.found
-        location = (resource, planned.found.namespace, planned.found.name)
+        stored = planned.stored
+        location = (resource, planned.stored.namespace, planned.stored.name)
         detail = planned.reason
-        unbound = Hold()
-        if stored.own_resource == DEFINITIONS:
+        unbound = ObjectBlocker()
+        if stored.builtin_resource == CRD_RESOURCE:
             self._wait_until_served(stored)
-        elif stored.own_kind == "PersistentVolumeClaim":
+        elif stored.builtin_kind == "PersistentVolumeClaim":
             unbound = self.bind(stored, created)
         if resource.has_status and stored.body.is_json and stored.body.content.get("status"):
-            with_status = Body({**created, "status": stored.body.content["status"]})
+            with_status = ObjectBody({**created, "status": stored.body.content["status"]})
             body = stored.with_body(with_status).encoded(api_version=resource.api_version)
-            with suppress(*_REFUSALS):
-                created = self.server.replace(*location, with_new_uids(body, self.uids), status=True)
-        with suppress(*_REFUSALS):
-            self._name_managers(stored, created, resource, written_as=_written_as(managed_fields(stored)))
-        return Restored(
+            with suppress(*_REJECTION_ERRORS):
+                created = self.server.replace(*location, replace_uids(body, self.uids), status=True)
+        with suppress(*_REJECTION_ERRORS):
+            self._restore_managed_fields(
+                stored, created, resource, written_as=_choose_field_manager(managed_fields(stored))
+            )
+        return ObjectRestoreResult(
             planned,
-            Outcome.CREATED,
+            ObjectOutcome.CREATED,
             unbound.cause or detail,
             str(created["metadata"]["uid"]),
-            way_on=unbound.way_on,
+            next_step=unbound.next_step,
             is_unbound=bool(unbound.cause),
         )
 
-    def put_back(self, planned: Planned, live: Document, resource: Resource) -> Restored:
+    def revert(self, planned: PlannedObject, live: KubernetesObject, resource: ApiResource) -> ObjectRestoreResult:
         """Revert a live object to its stored state, deleting and recreating it if the plan requires that."""
-        stored = planned.found
-        if planned.replaces:
+        stored = planned.stored
+        if planned.replaced_uid:
             # The existing Service still holds the addresses, so the dry run must not request them.
-            candidate = with_new_addresses(stored) if stored.own_kind == "Service" else stored
-            renamed = as_stranger(candidate, token=self.context.tokens.token(), namespace=stored.namespace)
-            body = in_version_of(resource, renamed).encoded(api_version=resource.api_version)
+            candidate = with_new_addresses(stored) if stored.builtin_kind == "Service" else stored
+            renamed = with_temporary_name(candidate, token=self.context.tokens.token(), namespace=stored.namespace)
+            body = convert_for_server(resource, renamed).encoded(api_version=resource.api_version)
             self.server.create(resource, stored.namespace, body, dry_run=True)
-            self.server.delete(resource, stored.namespace, stored.name, uid=planned.replaces)
+            self.server.delete(resource, stored.namespace, stored.name, uid=planned.replaced_uid)
             return self.create(planned, resource)
-        served = for_replace(in_version_of(resource, stored), live, keeps_replicas=planned.keeps_replicas)
-        body = with_new_uids(served.encoded(api_version=resource.api_version), self.uids)
+        served = prepare_for_replace(convert_for_server(resource, stored), live, keeps_replicas=planned.keeps_replicas)
+        body = replace_uids(served.encoded(api_version=resource.api_version), self.uids)
         replaced = self.server.replace(resource, stored.namespace, stored.name, body)
-        with suppress(*_REFUSALS):
-            self._name_managers(stored, replaced, resource, written_as=OURS)
-        return Restored(planned, Outcome.PUT_BACK, planned.reason, str(live["metadata"]["uid"]))
+        with suppress(*_REJECTION_ERRORS):
+            self._restore_managed_fields(stored, replaced, resource, written_as=FIELD_MANAGER)
+        return ObjectRestoreResult(planned, ObjectOutcome.OVERWRITTEN, planned.reason, str(live["metadata"]["uid"]))
 
-    def bind(self, found: StoredObject, claim: Document) -> Hold:
+    def bind(self, stored: StoredObject, claim: KubernetesObject) -> ObjectBlocker:
         """Point a PVC's volume at the PVC's new UID. Otherwise, the volume stays `Released` and the PVC `Pending`.
 
         The result describes the required manual step if permission is denied, and is otherwise empty.
         """
-        name = found.body.text(SPEC, VOLUME_NAME)
-        resource = self.resources.of_kind("", "PersistentVolume")
+        name = stored.body.text(SPEC, VOLUME_NAME)
+        resource = self.resources.for_kind("", "PersistentVolume")
         if not name or resource is None:
-            return Hold()
+            return ObjectBlocker()
         try:
             volume = self.server.get(resource, "", name)
             claim_ref = (volume["spec"].get("claimRef") or {}) if volume is not None else {}
-            is_same_pvc = (claim_ref.get("namespace"), claim_ref.get("name")) == (found.namespace, found.name)
+            is_same_pvc = (claim_ref.get("namespace"), claim_ref.get("name")) == (stored.namespace, stored.name)
             uid = claim["metadata"]["uid"]
             if is_same_pvc and claim_ref.get("uid") not in (None, uid):
                 self.server.merge(resource, "", name, {"spec": {"claimRef": {"uid": uid, "resourceVersion": None}}})
         except ApiDenied:
             patch = json.dumps({"spec": {"claimRef": {"uid": claim["metadata"]["uid"], "resourceVersion": None}}})
-            return Hold(
+            return ObjectBlocker(
                 f"no permission to bind volume {name} to this PVC",
                 hint(
                     "Ask a user who can patch PersistentVolumes to bind the volume:",
                     ShellCommand(f"kubectl patch pv {name} -p '{patch}'"),
                 ),
             )
-        return Hold()
+        return ObjectBlocker()
 
-    def merge_account(self, found: StoredObject, resource: Resource) -> None:
+    def merge_service_account(self, stored: StoredObject, resource: ApiResource) -> None:
         """Restore the image pull secrets, labels and annotations of a namespace's `default` ServiceAccount."""
-        secrets = [{"name": part.text(Step(1, "name"))} for part in found.body.parts(Step(3, "imagePullSecrets"))]
-        change = {"metadata": {"labels": found.labels, "annotations": found.annotations}, "imagePullSecrets": secrets}
-        if secrets or found.labels or found.annotations:
-            self.server.merge(resource, found.namespace, found.name, change)
+        secrets = [
+            {"name": part.text(ObjectField(1, "name"))}
+            for part in stored.body.parts(ObjectField(3, "imagePullSecrets"))
+        ]
+        change = {"metadata": {"labels": stored.labels, "annotations": stored.annotations}, "imagePullSecrets": secrets}
+        if secrets or stored.labels or stored.annotations:
+            self.server.merge(resource, stored.namespace, stored.name, change)
 
-    def _lives(self, owner: Owner, stored: StoredObject) -> bool:
+    def _owner_exists(self, owner: OwnerReference, stored: StoredObject) -> bool:
         """Return whether an owner exists, under any UID.
 
         A terminating owner counts as missing, because the restored object would be garbage collected with it.
         """
-        if owner.uid in self.uids or owner.uid in self._gone:
+        if owner.uid in self.uids or owner.uid in self._missing_owners:
             return owner.uid in self.uids
-        resource = self.resources.of_kind(owner.group, owner.kind)
+        resource = self.resources.for_kind(owner.group, owner.kind)
         # The owner may be cluster-scoped, and therefore unreadable for a user who is limited to a namespace.
         namespace = stored.namespace if resource is not None and resource.is_namespaced else ""
-        live = seen(self.server, resource, namespace, owner.name)
+        live = get_if_readable(self.server, resource, namespace, owner.name)
         if live is None or "deletionTimestamp" in live["metadata"]:
-            self._gone.add(owner.uid)
+            self._missing_owners.add(owner.uid)
             return False
         self.uids[owner.uid] = str(live["metadata"]["uid"])
         return True
 
-    def _name_managers(self, stored: StoredObject, live: Document, resource: Resource, *, written_as: str) -> None:
+    def _restore_managed_fields(
+        self, stored: StoredObject, live: KubernetesObject, resource: ApiResource, *, written_as: str
+    ) -> None:
         """Replace the `managedFields` entry of this writer's request with the object's original entries.
 
         Conflicts are retried, because controllers often update a new object immediately.
         """
         location = (resource, stored.namespace, stored.name)
         managers = managed_fields(stored)
-        if not managers or _fields(managers) == _fields(live["metadata"].get("managedFields") or ()):
+        if not managers or _fields_by_manager(managers) == _fields_by_manager(
+            live["metadata"].get("managedFields") or ()
+        ):
             return
-        original = json.loads(with_new_uids(json.dumps(managers).encode(), self.uids))
+        original = json.loads(replace_uids(json.dumps(managers).encode(), self.uids))
         for _ in range(_ATTEMPTS):
             metadata = live["metadata"]
             current = metadata.get("managedFields") or ()
-            merged = managers_of_both(
-                original, [entry for entry in current if label_of(entry) != (written_as, "Update", None)]
+            merged = merge_managed_fields(
+                original, [entry for entry in current if field_manager_key(entry) != (written_as, "Update", None)]
             )
             change = {"managedFields": merged, "resourceVersion": metadata["resourceVersion"]}
             try:
@@ -271,9 +291,9 @@ class ObjectWriter:
         """Wait until the API server serves a new CRD, which can take almost a second after it accepts the CRD."""
         clock = self.context.clock
         plural, _, group = definition.name.partition(".")
-        deadline = clock.monotonic() + _SERVED_SECONDS
+        deadline = clock.monotonic() + _CRD_TIMEOUT_SECONDS
         while clock.monotonic() < deadline:
-            self.resources = self.server.resources(afresh=True)
+            self.resources = self.server.resources(refresh=True)
             served = next(
                 (resource for resource in self.resources.all if (resource.plural, resource.group) == (plural, group)),
                 None,
@@ -286,29 +306,29 @@ class ObjectWriter:
             self.pause(0.2)
 
 
-def _fields(managers: Sequence[Entry]) -> dict[tuple[Any, ...], Any]:
+def _fields_by_manager(managers: Sequence[ManagedFieldsEntry]) -> dict[tuple[Any, ...], Any]:
     """Return the fields that each manager owns, without timestamps."""
-    return {label_of(entry): (entry.get("apiVersion"), entry.get("fieldsV1")) for entry in managers}
+    return {field_manager_key(entry): (entry.get("apiVersion"), entry.get("fieldsV1")) for entry in managers}
 
 
-def _written_as(managers: Sequence[Entry]) -> str:
+def _choose_field_manager(managers: Sequence[ManagedFieldsEntry]) -> str:
     """Return the field manager name to use in a create request.
 
     This is the original manager if a single manager set all fields with ordinary updates, as `kubectl create` does.
     Otherwise, it is etcd-dr's own manager name.
     """
-    has_single_manager = len(managers) == 1 and label_of(managers[0])[1:] == ("Update", None)
-    return str((managers[0].get("manager") if has_single_manager else None) or OURS)
+    has_single_manager = len(managers) == 1 and field_manager_key(managers[0])[1:] == ("Update", None)
+    return str((managers[0].get("manager") if has_single_manager else None) or FIELD_MANAGER)
 
 
-def find_hold(live: Document, resource: Resource, server: ObjectServer) -> Hold:
+def find_deletion_blocker(live: KubernetesObject, resource: ApiResource, server: ObjectServer) -> ObjectBlocker:
     """Return the reason that an object is still terminating, with a hint.
 
     For a CRD, the reason describes the first custom resource that has finalizers.
     """
-    if resource.plural != DEFINITIONS:
-        return what_holds(live, resource)
-    blocked: list[Document] = []
+    if resource.plural != CRD_RESOURCE:
+        return diagnose_stuck_deletion(live, resource)
+    blocked: list[KubernetesObject] = []
     defined = next(
         (candidate for candidate in server.resources().all if candidate.label == live["metadata"]["name"]), None
     )
@@ -320,41 +340,43 @@ def find_hold(live: Document, resource: Resource, server: ObjectServer) -> Hold:
                 if custom_resource["metadata"].get("finalizers")
             ]
     if defined is None or not blocked:
-        return what_holds(live, resource)
-    blocker = what_holds(blocked[0], defined)
+        return diagnose_stuck_deletion(live, resource)
+    blocker = diagnose_stuck_deletion(blocked[0], defined)
     metadata = blocked[0]["metadata"]
     location = f" in namespace {metadata['namespace']}" if metadata.get("namespace") else ""
-    more = f" ({count(len(blocked) - 1, 'other custom resource')} also blocked)" if len(blocked) > 1 else ""
+    more = f" ({format_count(len(blocked) - 1, 'other custom resource')} also blocked)" if len(blocked) > 1 else ""
     return blocker._replace(cause=f"custom resource {metadata['name']}{location} is {blocker.cause}{more}")
 
 
-class Waits(Exception):
+class RestoreBlocked(Exception):
     """Raised if the API server cannot accept an object yet.
 
     `is_slow` is true if the request timed out, in which case it may still have succeeded.
     """
 
-    def __init__(self, cause: str, way_on: str = "", *, is_slow: bool = False) -> None:
+    def __init__(self, cause: str, next_step: str = "", *, is_slow: bool = False) -> None:
         super().__init__(cause)
-        self.hold = Hold(cause, way_on)
+        self.blocker = ObjectBlocker(cause, next_step)
         self.is_slow = is_slow
 
 
 @dataclass
-class Attempts:
+class ObjectRestorer:
     """Applies the planned action to individual objects. Several threads may restore different objects at once."""
 
     server: ObjectServer
     writer: ObjectWriter
-    _tried: set[Identity] = field(default_factory=set)
+    _tried: set[ObjectIdentity] = field(default_factory=set)
 
-    def bring_back(self, planned: Planned) -> Restored:
+    def restore(self, planned: PlannedObject) -> ObjectRestoreResult:
         """Restore one object and return the result.
 
         Raises RestoreBlocked if the caller should retry later, and ApiUnreachable if the API server is down.
         """
         is_new = (
-            planned.action is ObjectAction.CREATE and not planned.is_in_the_way and planned.identity not in self._tried
+            planned.action is ObjectAction.CREATE
+            and not planned.is_awaiting_deletion
+            and planned.identity not in self._tried
         )
         self._tried.add(planned.identity)
         try:
@@ -365,36 +387,39 @@ class Attempts:
                     is_new = False
             return self._try(planned, is_new=False)
         except KubernetesError as error:
-            return self._refused(planned, error)
+            return self._handle_error(planned, error)
 
-    def _try(self, planned: Planned, *, is_new: bool) -> Restored:
+    def _try(self, planned: PlannedObject, *, is_new: bool) -> ObjectRestoreResult:
         """Make one attempt to create the object or handle the existing object. Raises KubernetesError on failure."""
-        stored = planned.found
+        stored = planned.stored
         resource = self.writer.resource_of(stored)
         if resource is None:
-            raise Waits(f"the API server does not support {stored.kind} yet")
+            raise RestoreBlocked(f"the API server does not support {stored.kind} yet")
         if not is_new:
             live = self.server.get(resource, stored.namespace, stored.name)
-            return self._create(planned, resource) if live is None else self._there(planned, live, resource)
+            return self._create(planned, resource) if live is None else self._handle_existing(planned, live, resource)
         try:
             return self._create(planned, resource)
         except (ApiDenied, ResourceInvalid):
             # A quota or policy can reject the request before the server detects that the object exists.
-            live = seen(self.server, resource, stored.namespace, stored.name)
+            live = get_if_readable(self.server, resource, stored.namespace, stored.name)
             if live is None:
                 raise
-            return self._there(planned, live, resource)
+            return self._handle_existing(planned, live, resource)
 
-    def _create(self, planned: Planned, resource: Resource) -> Restored:
+    def _create(self, planned: PlannedObject, resource: ApiResource) -> ObjectRestoreResult:
         return self._with_free_addresses(
             planned,
             lambda variant: self.writer.create(variant, resource),
-            lambda variant: self.writer.would_create(variant.found, resource),
+            lambda variant: self.writer.dry_run_create(variant.stored, resource),
         )
 
     def _with_free_addresses(
-        self, planned: Planned, write: Callable[[Planned], Restored], dry_run: Callable[[Planned], object]
-    ) -> Restored:
+        self,
+        planned: PlannedObject,
+        write: Callable[[PlannedObject], ObjectRestoreResult],
+        dry_run: Callable[[PlannedObject], object],
+    ) -> ObjectRestoreResult:
         """Write an object. If a Service's addresses are rejected, retry with new addresses if the user allows it.
 
         Address errors have many forms (in use, out of range, dual-stack), so the cause is confirmed by retrying the
@@ -405,162 +430,174 @@ class Attempts:
         except (ResourceInvalid, ApiUnreachable) as rejection:
             # A conflict on the health check port is reported as an internal server error.
             may_be_address_error = isinstance(rejection, ResourceInvalid) or "allocate" in rejection.message
-            if planned.found.own_kind != "Service" or not may_be_address_error:
+            if planned.stored.builtin_kind != "Service" or not may_be_address_error:
                 raise
-            renew = with_new_families if refuses_family(rejection.message) else with_new_addresses
-            renewed = replace(planned, found=renew(planned.found))
+            renew = with_new_families if is_ip_family_error(rejection.message) else with_new_addresses
+            renewed = replace(planned, stored=renew(planned.stored))
             try:
-                if planned.takes_new_addresses:
+                if planned.allows_new_addresses:
                     return replace(
                         write(renewed), planned=planned, detail=f"assigned new addresses: {rejection.message}"
                     )
                 dry_run(renewed)
             except (ApiDenied, ResourceInvalid):  # The addresses were not the cause.
                 raise rejection from None
-            return Restored(planned, Outcome.FAILED, rejection.message, needs=Word.NEW_ADDRESSES)
+            return ObjectRestoreResult(
+                planned, ObjectOutcome.FAILED, rejection.message, required_approval=RestoreApproval.NEW_ADDRESSES
+            )
 
-    def _there(self, planned: Planned, live: Document, resource: Resource) -> Restored:
+    def _handle_existing(
+        self, planned: PlannedObject, live: KubernetesObject, resource: ApiResource
+    ) -> ObjectRestoreResult:
         """Handle an object that already exists, and revert it if the plan requires that."""
-        stored = planned.found
+        stored = planned.stored
         writer = self.writer
         uid = str(live["metadata"]["uid"])
         if "deletionTimestamp" in live["metadata"]:
-            blocker = find_hold(live, resource, self.server)
-            raise Waits(
-                f"the old object is still terminating{f': {blocker.cause}' if blocker.cause else ''}", blocker.way_on
+            blocker = find_deletion_blocker(live, resource, self.server)
+            raise RestoreBlocked(
+                f"the old object is still terminating{f': {blocker.cause}' if blocker.cause else ''}", blocker.next_step
             )
         writer.uids[stored.uid] = uid
-        if writer.is_ours(stored, live):  # An earlier attempt created the object but did not finish.
+        if writer.has_created(stored, live):  # An earlier attempt created the object but did not finish.
             return writer.complete(planned, live, resource)
         if planned.only_binds or (planned.action is ObjectAction.CREATE and waits_for_volume(stored, live)):
-            unbound = writer.bind(stored, live) if waits_for_volume(stored, live) else Hold()
-            return Restored(
+            unbound = writer.bind(stored, live) if waits_for_volume(stored, live) else ObjectBlocker()
+            return ObjectRestoreResult(
                 planned,
-                Outcome.EXISTS,
+                ObjectOutcome.EXISTS,
                 unbound.cause or "the original volume is reserved for this PVC",
                 uid,
-                way_on=unbound.way_on,
+                next_step=unbound.next_step,
                 is_unbound=bool(unbound.cause),
             )
         if planned.action is not ObjectAction.CREATE:
-            return self._put_back(planned, live, resource)
-        if stored.own_kind == "ServiceAccount" and stored.name == "default":
-            writer.merge_account(stored, resource)
-            return Restored(planned, Outcome.EXISTS, "Kubernetes created this object together with its namespace", uid)
-        if (recreated := claim_made_anew(stored, live, self.server)) is not None:
-            return Restored(planned, Outcome.EXISTS, recreated.cause, uid, way_on=recreated.way_on)
-        return self._met(planned, live, resource)
+            return self._revert(planned, live, resource)
+        if stored.builtin_kind == "ServiceAccount" and stored.name == "default":
+            writer.merge_service_account(stored, resource)
+            return ObjectRestoreResult(
+                planned, ObjectOutcome.EXISTS, "Kubernetes created this object together with its namespace", uid
+            )
+        if (recreated := detect_recreated_pvc(stored, live, self.server)) is not None:
+            return ObjectRestoreResult(
+                planned, ObjectOutcome.EXISTS, recreated.cause, uid, next_step=recreated.next_step
+            )
+        return self._handle_concurrent_create(planned, live, resource)
 
-    def _put_back(self, planned: Planned, live: Document, resource: Resource) -> Restored:
+    def _revert(self, planned: PlannedObject, live: KubernetesObject, resource: ApiResource) -> ObjectRestoreResult:
         uid = str(live["metadata"]["uid"])
-        if planned.replaces not in ("", uid):
+        if planned.replaced_uid not in ("", uid):
             unconfirmed = "the object was deleted and recreated after the comparison"
         else:
-            unconfirmed = self._edited_since(planned, live, resource)
+            unconfirmed = self._unconfirmed_changes(planned, live, resource)
         if unconfirmed:
-            return Restored(planned, Outcome.CHANGED_SINCE, unconfirmed, uid)
+            return ObjectRestoreResult(planned, ObjectOutcome.CHANGED_SINCE, unconfirmed, uid)
         return self._with_free_addresses(
             planned,
-            lambda variant: self.writer.put_back(variant, live, resource),
-            lambda variant: compare(variant.found, live, resource, self.server),
+            lambda variant: self.writer.revert(variant, live, resource),
+            lambda variant: compare(variant.stored, live, resource, self.server),
         )
 
-    def _edited_since(self, planned: Planned, live: Document, resource: Resource) -> str:
+    def _unconfirmed_changes(self, planned: PlannedObject, live: KubernetesObject, resource: ApiResource) -> str:
         """Describe the changes that a revert would make but the user has not confirmed, or return an empty string."""
         if planned.compared_version in ("", live["metadata"]["resourceVersion"]):
             return ""
         try:
-            changes = compare(planned.found, live, resource, self.server, scaled=planned.keeps_replicas)
+            changes = compare(planned.stored, live, resource, self.server, scaled=planned.keeps_replicas)
         except ResourceInvalid:  # An object that must be recreated cannot be compared with an update.
             return "the object was modified after the comparison"
-        return changes_told(planned.found.kind, [change for change in changes if change not in planned.shown])
+        return summarize_changes(
+            planned.stored.kind, [change for change in changes if change not in planned.differences]
+        )
 
-    def _met(self, planned: Planned, live: Document, resource: Resource) -> Restored:
+    def _handle_concurrent_create(
+        self, planned: PlannedObject, live: KubernetesObject, resource: ApiResource
+    ) -> ObjectRestoreResult:
         """Report an object that another client created after planning, without modifying it.
 
         If the user requested the stored state and the object differs, the difference needs a new confirmation.
         """
-        stored = planned.found
+        stored = planned.stored
         uid = str(live["metadata"]["uid"])
-        outcome_if_different = Outcome.CHANGED_SINCE if planned.is_asked_for else Outcome.EXISTS
+        outcome_if_different = ObjectOutcome.CHANGED_SINCE if planned.is_overwrite_requested else ObjectOutcome.EXISTS
         try:
             changes = compare(stored, live, resource, self.server)
         except ResourceInvalid as error:
             detail = f"another client created the object, and an immutable field differs: {error.message}"
-            return Restored(planned, outcome_if_different, detail, uid)
+            return ObjectRestoreResult(planned, outcome_if_different, detail, uid)
         except (ResourceConflict, ApiDenied) as error:
             detail = f"another client created the object, and it cannot be compared: {error.message}"
-            return Restored(planned, Outcome.EXISTS, detail, uid)
+            return ObjectRestoreResult(planned, ObjectOutcome.EXISTS, detail, uid)
         if not changes:
-            return Restored(planned, Outcome.EXISTS, "another client created an identical object", uid)
-        return Restored(
+            return ObjectRestoreResult(planned, ObjectOutcome.EXISTS, "another client created an identical object", uid)
+        return ObjectRestoreResult(
             planned,
             outcome_if_different,
-            f"another client created the object with different content: {changes_told(stored.kind, changes)}",
+            f"another client created the object with different content: {summarize_changes(stored.kind, changes)}",
             uid,
         )
 
-    def _refused(self, planned: Planned, error: KubernetesError) -> Restored:
+    def _handle_error(self, planned: PlannedObject, error: KubernetesError) -> ObjectRestoreResult:
         """Return a failed result for a permanent error.
 
         Raises RestoreBlocked for a temporary error, and re-raises the error if the API server is down.
         """
         message = error.message
         if isinstance(error, ApiSlow):
-            raise Waits(message, SLOW_WAY_ON, is_slow=True) from error
+            raise RestoreBlocked(message, SLOW_SERVER_HINT, is_slow=True) from error
         if isinstance(error, ApiUnreachable):
             if error.is_gone:
                 raise error
-            raise Waits(message, way_past_webhook(message)) from error
+            raise RestoreBlocked(message, webhook_failure_hint(message)) from error
         if "being terminated" in message or isinstance(error, ResourceMissing):
-            raise Waits(message) from error
+            raise RestoreBlocked(message) from error
         if isinstance(error, ResourceConflict):
-            raise Waits("the object was modified concurrently by another client") from error
+            raise RestoreBlocked("the object was modified concurrently by another client") from error
         # Admission reads PriorityClasses from a cache that can lag briefly (plugin/pkg/admission/priority).
-        for dependency in needed(planned.found):
+        for dependency in prerequisites_of(planned.stored):
             if (
                 dependency in self.writer.created
                 and f"no {dependency.kind} with name {dependency.name} was found" in message
             ):
-                raise Waits(f"the API server has not registered {dependency} yet") from error
-        return Restored(planned, Outcome.FAILED, message)
+                raise RestoreBlocked(f"the API server has not registered {dependency} yet") from error
+        return ObjectRestoreResult(planned, ObjectOutcome.FAILED, message)
 
 
 @dataclass
-class Namespaces:
+class NamespaceTracker:
     """A thread-safe cache of which namespaces currently accept new objects."""
 
     server: ObjectServer
     writer: ObjectWriter
-    _open: set[str] = field(default_factory=set)
-    _closed: dict[str, Hold] = field(default_factory=dict)
+    _ready: set[str] = field(default_factory=set)
+    _blocked: dict[str, ObjectBlocker] = field(default_factory=dict)
     _short_causes: dict[str, str] = field(default_factory=dict)
-    _looking: defaultdict[str, Lock] = field(default_factory=lambda: defaultdict(Lock))
+    _locks: defaultdict[str, Lock] = field(default_factory=lambda: defaultdict(Lock))
 
-    def look_again(self) -> None:
+    def clear_blocked(self) -> None:
         """Clear the cached state of blocked namespaces, so that they are checked again."""
-        self._closed.clear()
+        self._blocked.clear()
 
-    def need(self, name: str) -> None:
+    def require_ready(self, name: str) -> None:
         """Raise RestoreBlocked if a namespace is missing, or is terminating and would delete the restored object."""
-        if not name or name in self._open:
+        if not name or name in self._ready:
             return
-        with self._looking[name]:
-            if name not in self._open and name not in self._closed:
-                self._look_at(name)
-            blocker = self._closed.get(name)
+        with self._locks[name]:
+            if name not in self._ready and name not in self._blocked:
+                self._check(name)
+            blocker = self._blocked.get(name)
             if blocker is not None:  # Only the first blocked object reports the full details.
-                self._closed[name] = blocker._replace(cause=self._short_causes[name])
+                self._blocked[name] = blocker._replace(cause=self._short_causes[name])
         if blocker is not None:
-            raise Waits(*blocker)
+            raise RestoreBlocked(*blocker)
 
-    def _close(self, name: str, cause: str, *, detail: str = "", way_on: str = "") -> None:
+    def _mark_blocked(self, name: str, cause: str, *, detail: str = "", next_step: str = "") -> None:
         """Record why a namespace does not accept objects. Only the first blocked object reports `detail`."""
         self._short_causes[name] = cause
-        self._closed[name] = Hold(f"{cause}: {detail}" if detail else cause, way_on)
+        self._blocked[name] = ObjectBlocker(f"{cause}: {detail}" if detail else cause, next_step)
 
-    def _look_at(self, name: str) -> None:
-        resource = self.writer.resources.of_kind("", "Namespace")
+    def _check(self, name: str) -> None:
+        resource = self.writer.resources.for_kind("", "Namespace")
         try:
             live = self.server.get(resource, "", name) if resource is not None else {"metadata": {}}
         except ApiDenied:  # A user can have permissions in a namespace without permission to get it.
@@ -568,12 +605,14 @@ class Namespaces:
         except ApiUnreachable as error:
             if error.is_gone:
                 raise
-            self._close(name, f"cannot read namespace {name}", detail=error.message)
+            self._mark_blocked(name, f"cannot read namespace {name}", detail=error.message)
             return
         if live is None:
-            self._close(name, f"namespace {name} does not exist")
+            self._mark_blocked(name, f"namespace {name} does not exist")
         elif resource is not None and "deletionTimestamp" in live["metadata"]:
-            blocker = what_holds(live, resource)
-            self._close(name, f"namespace {name} is still terminating", detail=blocker.cause, way_on=blocker.way_on)
+            blocker = diagnose_stuck_deletion(live, resource)
+            self._mark_blocked(
+                name, f"namespace {name} is still terminating", detail=blocker.cause, next_step=blocker.next_step
+            )
         else:
-            self._open.add(name)
+            self._ready.add(name)

@@ -18,17 +18,17 @@ from typing import Any
 
 from etcd_dr.documents.kit_metadata import KitMetadataDocument
 from etcd_dr.domain.changes.change_log import ChangeLog
-from etcd_dr.domain.changes.recording import known_changes
-from etcd_dr.domain.changes.retention import KeptLog
+from etcd_dr.domain.changes.recording import change_log_status
+from etcd_dr.domain.changes.retention import RetainedLog
 from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.nodes.environment import EnvironmentDifference
 from etcd_dr.domain.nodes.report import NodeAccess
-from etcd_dr.domain.nodes.surroundings import Difference
 from etcd_dr.domain.readiness.kit import (
     CONFIG_NAME,
     FACTS_NAME,
-    MAKE_ANEW,
     NODES_CHECK,
     PAGE_NAME,
+    RECREATE_KIT_HINT,
     SCRIPT_NAME,
     SUMS_NAME,
     KitArchive,
@@ -36,42 +36,42 @@ from etcd_dr.domain.readiness.kit import (
     KitFacts,
     KitResult,
     allowed_signers,
-    failed,
-    judged_check,
-    key_file_check,
-    left_out,
-    log_check,
-    other_keys_check,
-    passed,
-    signer_check,
-    topology_check,
-    warned,
+    check_change_log,
+    check_encryption_config,
+    check_from_evaluation,
+    check_other_keys,
+    check_signers,
+    check_topology,
+    failed_check,
+    passed_check,
+    skipped_check,
+    warning_check,
 )
-from etcd_dr.domain.readiness.recovery_page import recovery_page
-from etcd_dr.domain.readiness.verdict import ReadinessTerms
-from etcd_dr.domain.retention.policy import RetentionPolicy, Stay, expected_stay
-from etcd_dr.domain.signatures import SIGNERS_NAME
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.judgement import judge_age, judge_drills, judge_newest
-from etcd_dr.domain.snapshots.key_files import closed_in
-from etcd_dr.domain.snapshots.keys import NO_KEYS, KeysAtHand, NeededKey
+from etcd_dr.domain.readiness.recovery_page import render_recovery_page
+from etcd_dr.domain.readiness.verdict import ReadinessSettings
+from etcd_dr.domain.retention.policy import RetentionForecast, RetentionPolicy, forecast_retention
+from etcd_dr.domain.signatures import ALLOWED_SIGNERS_NAME
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.evaluation import evaluate_age, evaluate_drills, evaluate_newest
+from etcd_dr.domain.snapshots.key_files import newest_key_file_problem
+from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys, NeededKey
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import EtcdDrError, FileUnreadable, SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.machine import FileSink, check_new_directory, whole_file
+from etcd_dr.ports.files import FileSink, atomic_file, check_new_directory
 from etcd_dr.ports.programs import MemberHost, PackedProgram, Restorer, StartedProgram, StartProgram
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log, read_segment
 from etcd_dr.workflows.journal.lock import read_lock
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 
-_MOST_BYTES = 1 << 20
+_MAX_FILE_BYTES = 1 << 20
 
 
-def make_kit(
+def create_kit(
     facts: KitFacts,
     configuration: str,
     directory: Path,
@@ -92,11 +92,11 @@ def make_kit(
     document = KitMetadataDocument.of(facts).to_dict()
     bodies = {
         CONFIG_NAME: configuration.encode(),
-        PAGE_NAME: recovery_page(facts).encode(),
+        PAGE_NAME: render_recovery_page(facts).encode(),
         FACTS_NAME: (json.dumps(document, indent=2) + "\n").encode(),
     }
     if facts.signers:
-        bodies[SIGNERS_NAME] = allowed_signers(facts.signers).encode()
+        bodies[ALLOWED_SIGNERS_NAME] = allowed_signers(facts.signers).encode()
     if script:
         bodies[SCRIPT_NAME] = script
     digests = {name: hashlib.sha256(body) for name, body in bodies.items()}
@@ -108,14 +108,14 @@ def make_kit(
         digests[name] = _write_program(program, directory / name, sink=sink)
     bodies[SUMS_NAME] = "".join(f"{digest.hexdigest()}  {name}\n" for name, digest in digests.items()).encode()
     for name, body in bodies.items():
-        with whole_file(sink, directory / name) as part:
+        with atomic_file(sink, directory / name) as part:
             part.write(body)
     return tuple(directory / name for name in (*digests, SUMS_NAME))
 
 
 def _write_program(program: PackedProgram, target: Path, *, sink: FileSink) -> hashlib._Hash:
     digest = hashlib.sha256()
-    with whole_file(sink, target, expected_bytes=program.archive.unpacked_bytes // 2) as part:
+    with atomic_file(sink, target, expected_bytes=program.archive.unpacked_bytes // 2) as part:
 
         def write(data: bytes) -> None:
             digest.update(data)
@@ -125,7 +125,7 @@ def _write_program(program: PackedProgram, target: Path, *, sink: FileSink) -> h
     return digest
 
 
-class _Enough(Exception):
+class _StopDecoding(Exception):
     """Raised to stop decoding as soon as the first decrypted bytes show that the key works."""
 
 
@@ -139,7 +139,7 @@ def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decod
 
     def stop_at_first_bytes(piece: bytes) -> None:
         if piece:
-            raise _Enough
+            raise _StopDecoding
 
     try:
         with store.read(key) as chunks:
@@ -150,7 +150,7 @@ def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decod
                 subject=store.url(key),
                 limit_bytes=snapshot.summary.database_bytes,
             )
-    except _Enough:
+    except _StopDecoding:
         return None
     except EtcdDrError as error:
         return error
@@ -164,29 +164,31 @@ def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decod
 
 def check_files(directory: Path, needed: Sequence[tuple[str, Path]]) -> Iterator[KitCheck]:
     """Verify the kit's checksums, and check that the files referenced in its configuration are readable."""
-    yield _sums_check(directory)
+    yield _check_checksums(directory)
     missing = [f"{path} ({key})" for key, path in needed if not _can_read(path)]
     if missing:
         next_step = f"Copy these files to this machine, or correct their paths in {CONFIG_NAME}."
-        yield failed("files", f"cannot read {', '.join(missing)}", next_step)
+        yield failed_check("files", f"cannot read {', '.join(missing)}", next_step)
     else:
-        yield passed("files", f"all files referenced in {CONFIG_NAME} are readable ({count(len(needed), 'file')})")
+        yield passed_check(
+            "files", f"all files referenced in {CONFIG_NAME} are readable ({format_count(len(needed), 'file')})"
+        )
 
 
-def _sums_check(directory: Path) -> KitCheck:
+def _check_checksums(directory: Path) -> KitCheck:
     try:
         lines = (directory / SUMS_NAME).read_text(encoding="ascii").splitlines()
         expected = {name: digest for digest, _, name in (line.partition("  ") for line in lines)}
         names = [CONFIG_NAME, PAGE_NAME, FACTS_NAME]
-        if SIGNERS_NAME in expected:
-            names.append(SIGNERS_NAME)
-        actual = {name: hashlib.sha256(_head(directory / name)).hexdigest() for name in names}
+        if ALLOWED_SIGNERS_NAME in expected:
+            names.append(ALLOWED_SIGNERS_NAME)
+        actual = {name: hashlib.sha256(_read_start(directory / name)).hexdigest() for name in names}
     except (OSError, ValueError) as error:
-        return failed("kit", f"the kit in {directory} is incomplete: {error}"[:300], MAKE_ANEW)
+        return failed_check("kit", f"the kit in {directory} is incomplete: {error}"[:300], RECREATE_KIT_HINT)
     changed = sorted(name for name, digest in actual.items() if expected.get(name) != digest)
     if changed:
         detail = f"these files were modified after the kit was created: {', '.join(changed)}"
-        return warned(
+        return warning_check(
             "kit",
             detail,
             hint(
@@ -194,17 +196,17 @@ def _sums_check(directory: Path) -> KitCheck:
                 ShellCommand("etcd-dr kit create DIRECTORY"),
             ),
         )
-    return passed("kit", "the kit's files match their checksums")
+    return passed_check("kit", "the kit's files match their checksums")
 
 
-def _head(path: Path, max_bytes: int = _MOST_BYTES) -> bytes:
+def _read_start(path: Path, max_bytes: int = _MAX_FILE_BYTES) -> bytes:
     with path.open("rb") as file:
         return file.read(max_bytes)
 
 
 def _can_read(path: Path) -> bool:
     try:
-        _head(path, 1)
+        _read_start(path, 1)
     except IsADirectoryError:
         return True
     except OSError:
@@ -227,9 +229,9 @@ class KitPorts:
     start_program: StartProgram
     check_nodes: Callable[[], Sequence[NodeAccess]] = tuple
     interval: timedelta | None = None
-    terms: ReadinessTerms = field(default_factory=ReadinessTerms)
-    find_differences: Callable[[Snapshot], Sequence[Difference]] = lambda _: ()
-    keys_at_hand: KeysAtHand = NO_KEYS
+    settings: ReadinessSettings = field(default_factory=ReadinessSettings)
+    find_differences: Callable[[Snapshot], Sequence[EnvironmentDifference]] = lambda _: ()
+    available_keys: AvailableKeys = NO_KEYS
     policy: RetentionPolicy | None = None
 
     @property
@@ -241,80 +243,84 @@ def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[KitCheck]:
     """Yield the results of checking the store, the etcd binaries and the nodes. Raises Cancelled."""
     newest = None
     try:
-        catalogue = read_catalogue(ports.archive, with_recoveries=True)
+        catalog = read_catalog(ports.archive, with_recoveries=True)
     except EtcdDrError as error:
-        yield _fault("store", error)
+        yield _check_from_error("store", error)
     else:
-        newest = catalogue.newest_proven
-        yield from _snapshot_checks(directory, catalogue, newest, ports=ports)
-        yield from _lock_checks(ports.archive)
+        newest = catalog.newest_verified
+        yield from _check_snapshots(directory, catalog, newest, ports=ports)
+        yield from _check_recovery_lock(ports.archive)
     ports.context.raise_if_cancelled()
-    archive_check = _archive_check(directory, newest, ports)
+    archive_check = _check_archive(directory, newest, ports)
     yield archive_check
-    yield from _tool_checks(newest, ports, is_in_kit=newest is not None and archive_check.result is KitResult.PASSED)
+    yield from _check_binaries(newest, ports, is_in_kit=newest is not None and archive_check.result is KitResult.PASSED)
     ports.context.raise_if_cancelled()
-    yield from _node_checks(ports)
+    yield from _check_nodes(ports)
     if newest is not None:
         ports.context.raise_if_cancelled()
         for difference in ports.find_differences(newest):
-            build_check = warned if difference.hinders else passed
+            build_check = warning_check if difference.hinders else passed_check
             yield build_check(difference.code, difference.summary, difference.before or difference.after)
 
 
-def _snapshot_checks(
-    directory: Path, catalogue: Catalogue, newest: Snapshot | None, *, ports: KitPorts
+def _check_snapshots(
+    directory: Path, catalog: Catalog, newest: Snapshot | None, *, ports: KitPorts
 ) -> Iterator[KitCheck]:
     now = ports.context.clock.now()
-    verified_count = sum(snapshot.is_proven for snapshot in catalogue.everything)
-    snapshot_count = count(len(catalogue.everything), "snapshot")
+    verified_count = sum(snapshot.is_verified for snapshot in catalog.all_snapshots)
+    snapshot_count = format_count(len(catalog.all_snapshots), "snapshot")
     store_summary = (
         f"{ports.archive.store.url(ports.archive.layout.root)} has {snapshot_count} ({verified_count} verified)"
     )
-    if catalogue.is_signed_unasked or (ports.archive.store.signatures.are_asked_for and catalogue.everything):
-        yield signer_check(catalogue)
-    if newest is None and catalogue.unsigned:
-        yield passed("store", store_summary)
-        yield left_out("key", "cannot test the key without a trusted snapshot")
+    if catalog.has_unchecked_signatures or (ports.archive.store.signatures.are_required and catalog.all_snapshots):
+        yield check_signers(catalog)
+    if newest is None and catalog.unsigned:
+        yield passed_check("store", store_summary)
+        yield skipped_check("key", "cannot test the key without a trusted snapshot")
         return
     if newest is None:
-        yield failed("store", store_summary, hint("Take and verify a snapshot:", ShellCommand("etcd-dr snapshot save")))
-        yield left_out("key", "cannot test the key without a verified snapshot")
+        yield failed_check(
+            "store", store_summary, hint("Take and verify a snapshot:", ShellCommand("etcd-dr snapshot save"))
+        )
+        yield skipped_check("key", "cannot test the key without a verified snapshot")
         return
-    yield passed("store", store_summary)
-    yield judged_check("newest snapshot", judge_newest(catalogue.snapshots[-1], newest))
-    age = judge_age(newest.taken_at, now=now, interval=ports.interval, thresholds=ports.terms.thresholds)
-    yield judged_check("snapshot age", age)
+    yield passed_check("store", store_summary)
+    yield check_from_evaluation("newest snapshot", evaluate_newest(catalog.snapshots[-1], newest))
+    age = evaluate_age(newest.taken_at, now=now, interval=ports.interval, thresholds=ports.settings.thresholds)
+    yield check_from_evaluation("snapshot age", age)
     problem = try_key(newest, ports.archive, decoder=ports.decoder)
     if problem:
-        yield _fault("key", problem)
+        yield _check_from_error("key", problem)
     elif newest.summary.is_encrypted:
-        yield passed("key", f"an available key decrypts {newest.id}")
+        yield passed_check("key", f"an available key decrypts {newest.id}")
     else:
-        yield passed("key", f"no key is needed for {newest.id}")
+        yield passed_check("key", f"no key is needed for {newest.id}")
     log = _read_log(ports)
 
-    def retention_of(needed: NeededKey) -> Stay | None:
+    def retention_of(needed: NeededKey) -> RetentionForecast | None:
         ids = needed.snapshot_ids
-        settings = ports.terms.changes
-        retained_log = KeptLog(log, settings.keep) if settings.is_enabled and isinstance(log, ChangeLog) else None
-        return expected_stay(catalogue, ids, ports.policy, now=now, interval=ports.interval, changes=retained_log)
+        settings = ports.settings.changes
+        retained_log = RetainedLog(log, settings.keep) if settings.is_enabled and isinstance(log, ChangeLog) else None
+        return forecast_retention(catalog, ids, ports.policy, now=now, interval=ports.interval, changes=retained_log)
 
     checks = (
-        other_keys_check(catalogue.snapshots, ports.keys_at_hand, tried_id=newest.summary.id, stay_of=retention_of),
-        judged_check("drill", judge_drills(catalogue, now=now, max_age=ports.terms.drill_max_age)),
-        key_file_check(newest, closed_in(catalogue)),
+        check_other_keys(
+            catalog.snapshots, ports.available_keys, tested_id=newest.summary.id, retention_of=retention_of
+        ),
+        check_from_evaluation("drill", evaluate_drills(catalog, now=now, max_age=ports.settings.drill_max_age)),
+        check_encryption_config(newest, newest_key_file_problem(catalog)),
     )
     yield from filter(None, checks)
-    yield from _log_checks(log, catalogue, newest, ports=ports)
-    kit_urls = _told(directory, "peer_urls")
+    yield from _check_log(log, catalog, newest, ports=ports)
+    kit_urls = _read_metadata(directory, "peer_urls")
     if isinstance(kit_urls, list):
         snapshot_urls = [url for member in newest.manifest.topology for url in member.peer_urls]
-        yield topology_check([str(url) for url in kit_urls], snapshot_urls)
+        yield check_topology([str(url) for url in kit_urls], snapshot_urls)
 
 
 def _read_log(ports: KitPorts) -> ChangeLog | EtcdDrError | None:
     """Return the change log or the error from listing it. Return None for a cluster with external backups."""
-    if ports.terms.is_watched:
+    if ports.settings.is_external:
         return None
     try:
         return read_change_log(ports.archive)
@@ -322,9 +328,9 @@ def _read_log(ports: KitPorts) -> ChangeLog | EtcdDrError | None:
         return error
 
 
-def _log_checks(
+def _check_log(
     log: ChangeLog | EtcdDrError | None,
-    catalogue: Catalogue,
+    catalog: Catalog,
     newest: Snapshot,
     *,
     ports: KitPorts,
@@ -335,12 +341,12 @@ def _log_checks(
     """
     if isinstance(log, EtcdDrError):
         detail = f"cannot list the change log, so a recovery would restore only the newest snapshot: {log}"
-        yield warned("log of changes", detail, log.next_step)
+        yield warning_check("log of changes", detail, log.next_step)
     if not isinstance(log, ChangeLog):
         return
     now = ports.context.clock.now()
     problem = None
-    status = known_changes(log, catalogue, ports.terms.changes, seen_at=now, now=now)
+    status = change_log_status(log, catalog, ports.settings.changes, observed_at=now, now=now)
     if status is None:
         return
     if log.newest is not None:
@@ -349,10 +355,10 @@ def _log_checks(
             read_segment(archive, log.newest.segments[-1], decoder=ports.decoder())
         except EtcdDrError as error:
             problem = error
-    yield log_check(status, problem, proven_at=newest.taken_at)
+    yield check_change_log(status, problem, verified_at=newest.taken_at)
 
 
-def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
+def _check_recovery_lock(archive: Archive) -> Iterator[KitCheck]:
     """Check that no unfinished recovery holds the recovery lock and that the store is writable.
 
     Either problem would block a recovery, and could otherwise go unnoticed until an emergency.
@@ -360,12 +366,12 @@ def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
     try:
         lock = read_lock(archive)
     except EtcdDrError as error:
-        yield _fault("other recoveries", error)
+        yield _check_from_error("other recoveries", error)
     else:
         if lock is not None:
             name = lock.recovery_id
             since = f"{lock.since:%Y-%m-%d %H:%M} UTC"
-            yield warned(
+            yield warning_check(
                 "other recoveries",
                 f"recovery {name}, started by {lock.by} at {since}, is unfinished and blocks other recoveries",
                 hint(
@@ -382,9 +388,9 @@ def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
     except StoreError as error:
         problem = str(error)
     if not problem:
-        yield passed("lock", "a recovery can write its lock and its journal to the store")
+        yield passed_check("lock", "a recovery can write its lock and its journal to the store")
         return
-    yield warned(
+    yield warning_check(
         "lock",
         f"cannot write to the store: {problem}",
         "With these credentials, a recovery requires --without-store, which disables protection against concurrent "
@@ -392,15 +398,15 @@ def _lock_checks(archive: Archive) -> Iterator[KitCheck]:
     )
 
 
-def _told(directory: Path, key: str) -> Any:
+def _read_metadata(directory: Path, key: str) -> Any:
     """Return a value from kit.json, or None if the key is missing or the file is unreadable."""
     try:
-        return json.loads(_head(directory / FACTS_NAME))[key]
+        return json.loads(_read_start(directory / FACTS_NAME))[key]
     except (OSError, ValueError, KeyError, TypeError):
         return None
 
 
-def _tool_checks(newest: Snapshot | None, ports: KitPorts, *, is_in_kit: bool) -> Iterator[KitCheck]:
+def _check_binaries(newest: Snapshot | None, ports: KitPorts, *, is_in_kit: bool) -> Iterator[KitCheck]:
     """Check that the etcd binaries are available on this machine.
 
     If the kit's archive includes the binaries (`is_in_kit`), a missing restore tool is only a warning.
@@ -412,56 +418,56 @@ def _tool_checks(newest: Snapshot | None, ports: KitPorts, *, is_in_kit: bool) -
     )
     for name, programs in (("restore tool", ports.restorer), ("etcd for drills", ports.host)):
         try:
-            yield passed(name, f"{programs.version_for(server)} {version_note}")
+            yield passed_check(name, f"{programs.version_for(server)} {version_note}")
         except EtcdDrError as error:
             is_needed = programs is ports.restorer and not is_in_kit
             step = unpack_hint if is_in_kit else error.next_step
-            yield _fault(name, error) if is_needed else warned(name, error.message, step)
+            yield _check_from_error(name, error) if is_needed else warning_check(name, error.message, step)
 
 
-_WITH_ARCHIVE = hint(
+_ADD_ARCHIVE_HINT = hint(
     "Create the kit again with a release archive:", ShellCommand("etcd-dr kit create DIRECTORY --archive FILE")
 )
 
 
-def _archive_check(directory: Path, newest: Snapshot | None, ports: KitPorts) -> KitCheck:
+def _check_archive(directory: Path, newest: Snapshot | None, ports: KitPorts) -> KitCheck:
     """Check that the etcd-dr archive in the kit can be unpacked and run."""
     try:
-        metadata = _told(directory, "archive")
+        metadata = _read_metadata(directory, "archive")
         archive = KitArchive(Path(metadata["name"]).name, (), int(metadata["unpacked_bytes"]))
     except (ValueError, KeyError, TypeError):  # The kit has no archive. Earlier releases omit the key.
         detail = "the kit does not include etcd-dr, so etcd-dr must already be installed on the recovery machine"
-        return left_out("archive", detail, _WITH_ARCHIVE)
+        return skipped_check("archive", detail, _ADD_ARCHIVE_HINT)
     try:
-        _compare_sum(directory / archive.name)
+        _verify_checksum(directory / archive.name)
         with ports.start_program(directory / archive.name, archive) as program:
-            return _judged_program(program, newest)
+            return _check_compatibility(program, newest)
     except EtcdDrError as error:
-        return warned("archive", str(error), error.next_step)
+        return warning_check("archive", str(error), error.next_step)
 
 
-def _compare_sum(file: Path) -> None:
+def _verify_checksum(file: Path) -> None:
     try:
         with file.open("rb") as opened:
             digest = hashlib.file_digest(opened, "sha256").hexdigest()
         listed = file.with_name(SUMS_NAME).read_text(encoding="ascii").splitlines()
     except (OSError, ValueError) as error:
         raise FileUnreadable(
-            f"cannot read the archive or its checksum: {error}", subject=file.name, next_step=_WITH_ARCHIVE
+            f"cannot read the archive or its checksum: {error}", subject=file.name, next_step=_ADD_ARCHIVE_HINT
         ) from error
     if f"{digest}  {file.name}" not in listed:
         raise FileUnreadable(
             f"the archive is damaged: its checksum does not match {SUMS_NAME}",
             subject=file.name,
-            next_step=_WITH_ARCHIVE,
+            next_step=_ADD_ARCHIVE_HINT,
         )
 
 
-def _judged_program(program: StartedProgram, newest: Snapshot | None) -> KitCheck:
+def _check_compatibility(program: StartedProgram, newest: Snapshot | None) -> KitCheck:
     """Check that the etcd-dr release in the kit can restore the newest verified snapshot."""
     summary = f"etcd-dr {program.version} runs on this machine"
     if newest is None:
-        return passed("archive", summary)
+        return passed_check("archive", summary)
     kit_version = EtcdVersion.parse(program.version)
     writer_version = EtcdVersion.parse(newest.summary.tool_version)
     if kit_version is not None and writer_version is not None and kit_version < writer_version:
@@ -469,34 +475,36 @@ def _judged_program(program: StartedProgram, newest: Snapshot | None) -> KitChec
             f"the archive contains etcd-dr {kit_version}, which may not fully support snapshots taken by "
             f"etcd-dr {writer_version}"
         )
-        return warned("archive", detail, _WITH_ARCHIVE)
+        return warning_check("archive", detail, _ADD_ARCHIVE_HINT)
     server = EtcdVersion.parse(newest.summary.etcd_version or "")
     try:
         tool = program.restorer.version_for(server)
     except EtcdDrError as error:
-        return warned("archive", f"{summary}, but cannot restore a snapshot: {error.message}", _WITH_ARCHIVE)
-    return passed("archive", f"{summary} and can restore {f'etcd {server}' if server else 'the snapshot'} with {tool}")
+        return warning_check("archive", f"{summary}, but cannot restore a snapshot: {error.message}", _ADD_ARCHIVE_HINT)
+    return passed_check(
+        "archive", f"{summary} and can restore {f'etcd {server}' if server else 'the snapshot'} with {tool}"
+    )
 
 
-def _node_checks(ports: KitPorts) -> Iterator[KitCheck]:
-    server = ports.terms.server
+def _check_nodes(ports: KitPorts) -> Iterator[KitCheck]:
+    server = ports.settings.server
     if server is not None and server.token_file:
         name = server.distribution.name
-        yield left_out(NODES_CHECK, f"{name} uses its own restore command; see {PAGE_NAME} for the steps")
+        yield skipped_check(NODES_CHECK, f"{name} uses its own restore command; see {PAGE_NAME} for the steps")
         return
     nodes = ports.check_nodes()
     if not nodes:
-        yield warned(
+        yield warning_check(
             NODES_CHECK,
             "node access was not checked, because the kit does not list the nodes",
             f"Add control_plane to {CONFIG_NAME}, or repeat this check with --ssh-node ADDRESS for each node.",
         )
     for node in nodes:
         if node.failure is not None:
-            yield failed(f"node {node.name}", node.failure.message, node.failure.next_step)
+            yield failed_check(f"node {node.name}", node.failure.message, node.failure.next_step)
         else:
-            yield passed(f"node {node.name}", f"reachable ({node.place})")
+            yield passed_check(f"node {node.name}", f"reachable ({node.location})")
 
 
-def _fault(name: str, error: EtcdDrError) -> KitCheck:
-    return failed(name, str(error), error.next_step)
+def _check_from_error(name: str, error: EtcdDrError) -> KitCheck:
+    return failed_check(name, str(error), error.next_step)

@@ -17,78 +17,82 @@ from datetime import datetime
 from pathlib import Path
 from typing import TypeVar
 
-from etcd_dr.domain.layout import time_text
-from etcd_dr.domain.readiness.report import PURPOSE, Month, MonthFacts
-from etcd_dr.domain.readiness.report_rules import was_proven
-from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovalLine, UnreadableEntry
-from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofName
+from etcd_dr.domain.layout import format_compact_time
+from etcd_dr.domain.readiness.report import REPORT_SIGNATURE_NAMESPACE, Month, MonthFacts
+from etcd_dr.domain.readiness.report_rules import was_verified
+from etcd_dr.domain.snapshots.catalog import Catalog, CheckedRemoval, UnreadableEntry
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import Verification, VerificationLevel, VerificationName
 from etcd_dr.errors import FileExists, ManifestInvalid, ObjectMissing
-from etcd_dr.ports.machine import FileSink, whole_file
+from etcd_dr.ports.files import FileSink, atomic_file
 from etcd_dr.ports.object_store import StoreEntry
 from etcd_dr.ports.signatures import Signatures
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import read_change_log
-from etcd_dr.workflows.clusters import look_at_marker
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.clusters import try_read_marker
+from etcd_dr.workflows.external_backups.store import read_ledger
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.folders import SnapshotFolder
-from etcd_dr.workflows.snapshots.removal import ListedLine, list_lines, read_lines
-from etcd_dr.workflows.watched.store import read_ledger
+from etcd_dr.workflows.snapshots.removal import ListedRemoval, list_removal_records, read_removal_records
 
-_NEIGHBOURS = 30
+_INITIAL_NEIGHBORS = 30
 _EARLIER_DRILLS = 3
 
 
-Entry = TypeVar("Entry")
+EntryT = TypeVar("EntryT")
 
 
 def read_month(archive: Archive, month: Month) -> MonthFacts:
     """Read the data for a report on the current month or a past month. Raises StoreError."""
     now = archive.context.clock.now()
-    marker, _ = look_at_marker(archive)
+    marker, _ = try_read_marker(archive)
     ledger = read_ledger(archive)
-    removals = list_lines(archive)
-    neighbors = _NEIGHBOURS
+    removals = list_removal_records(archive)
+    neighbors = _INITIAL_NEIGHBORS
     while True:
-        selector = _Chosen(month, neighbors)
-        catalogue = read_catalogue(archive, choose=selector)
+        selector = _MonthSelector(month, neighbors)
+        catalog = read_catalog(archive, choose=selector)
         removal_times = [removal.taken_at for removal in removals]
-        nearby = selector.around(removal_times, removals)
-        removed = read_lines(archive, nearby)
+        nearby = selector.select_with_neighbors(removal_times, removals)
+        removed = read_removal_records(archive, nearby)
 
-        verified_times = [snapshot.taken_at for snapshot in catalogue.snapshots if snapshot.is_proven]
-        verified_times += [removal.removed.taken_at for removal in removed if was_proven(removal)]
+        verified_times = [snapshot.taken_at for snapshot in catalog.snapshots if snapshot.is_verified]
+        verified_times += [removal.removed.taken_at for removal in removed if was_verified(removal)]
         snapshot_times = [folder.snapshot_id.taken_at for folder in selector.committed]
-        if selector.is_enclosed(snapshot_times, verified_times) and selector.is_enclosed(removal_times, verified_times):
+        if selector.covers_month(snapshot_times, verified_times) and selector.covers_month(
+            removal_times, verified_times
+        ):
             break
         neighbors *= 10
     return MonthFacts(
         month=month,
         now=now,
-        catalogue=replace(catalogue, unreadable=(*catalogue.unreadable, *_unreadable(nearby, removed))),
+        catalog=replace(catalog, unreadable=(*catalog.unreadable, *_unreadable_removals(nearby, removed))),
         removed=removed,
-        drills=tuple(_drills(archive, month, catalogue, selector.committed)),
-        kept_at=tuple(folder.snapshot_id.taken_at for folder in selector.committed),
-        lines_since=ledger.looking_since if ledger is not None else _lines_since(catalogue, removals),
-        watching_since=marker.created_at if marker is not None else None,
-        watched=ledger,
+        drills=tuple(_read_drills(archive, month, catalog, selector.committed)),
+        retained_times=tuple(folder.snapshot_id.taken_at for folder in selector.committed),
+        deletions_recorded_since=ledger.looking_since
+        if ledger is not None
+        else _deletions_recorded_since(catalog, removals),
+        monitored_since=marker.created_at if marker is not None else None,
+        external_backups=ledger,
         changes=read_change_log(archive) if ledger is None else None,
     )
 
 
-def _lines_since(catalogue: Catalogue, removals: Iterable[ListedLine]) -> datetime | None:
+def _deletions_recorded_since(catalog: Catalog, removals: Iterable[ListedRemoval]) -> datetime | None:
     """Return the earliest time at which deletions are known to have been recorded, or None if there is no evidence.
 
     The evidence is a removal record or a manifest that references earlier snapshots, because one release introduced
     both features.
     """
     times = [removal.stored.modified_at for removal in removals]
-    times += [snapshot.finished_at for snapshot in catalogue.snapshots if snapshot.summary.previous is not None]
+    times += [snapshot.finished_at for snapshot in catalog.snapshots if snapshot.summary.previous is not None]
     return min(times, default=None)
 
 
 @dataclass(slots=True)
-class _Chosen:
+class _MonthSelector:
     """Selects the snapshot folders to read for a monthly report.
 
     The selection includes the month's snapshots, `neighbors` snapshots on each side, and the snapshots used by the
@@ -96,81 +100,84 @@ class _Chosen:
     """
 
     month: Month
-    neighbours: int
+    neighbors: int
     committed: list[SnapshotFolder] = field(default_factory=list)
     """All committed folders, including those that were not selected."""
 
     def __call__(self, committed: list[SnapshotFolder]) -> list[SnapshotFolder]:
         self.committed = committed
-        nearby = self.around([folder.snapshot_id.taken_at for folder in committed], committed)
-        drilled = [(name.at, folder.snapshot_id) for folder in committed for name, _ in _drills_of(folder)]
-        earlier = sorted((drill for drill in drilled if drill[0] < self.month.begin), reverse=True)[:_EARLIER_DRILLS]
+        nearby = self.select_with_neighbors([folder.snapshot_id.taken_at for folder in committed], committed)
+        drilled = [(name.at, folder.snapshot_id) for folder in committed for name, _ in _list_drills(folder)]
+        earlier = sorted((drill for drill in drilled if drill[0] < self.month.start), reverse=True)[:_EARLIER_DRILLS]
         chosen = {folder.snapshot_id for folder in nearby} | {snapshot_id for _, snapshot_id in earlier}
         chosen |= {snapshot_id for at, snapshot_id in drilled if at in self.month}
         return [folder for folder in committed if folder.snapshot_id in chosen]
 
-    def around(self, times: Sequence[datetime], entries: Sequence[Entry]) -> Sequence[Entry]:
+    def select_with_neighbors(self, times: Sequence[datetime], entries: Sequence[EntryT]) -> Sequence[EntryT]:
         """Return the month's entries and their neighbors.
 
         `times` contains the entries' timestamps and must be sorted.
         """
-        start, end = self._place(times)
-        return entries[max(0, start - self.neighbours) : end + self.neighbours]
+        start, end = self._month_bounds(times)
+        return entries[max(0, start - self.neighbors) : end + self.neighbors]
 
-    def is_enclosed(self, times: Sequence[datetime], proven: Iterable[datetime]) -> bool:
+    def covers_month(self, times: Sequence[datetime], verified_times: Iterable[datetime]) -> bool:
         """Return whether each side of the month has either a verified snapshot or no more entries to read."""
-        start, end = self._place(times)
-        verified = list(proven)
-        covers_start = start <= self.neighbours or any(at < self.month.begin for at in verified)
+        start, end = self._month_bounds(times)
+        verified = list(verified_times)
+        covers_start = start <= self.neighbors or any(at < self.month.start for at in verified)
         if not covers_start:
             return False
-        return len(times) - end <= self.neighbours or any(at >= self.month.end for at in verified)
+        return len(times) - end <= self.neighbors or any(at >= self.month.end for at in verified)
 
-    def _place(self, times: Sequence[datetime]) -> tuple[int, int]:
-        return bisect_left(times, self.month.begin), bisect_left(times, self.month.end)
-
-
-def _drills_of(folder: SnapshotFolder) -> Iterator[tuple[ProofName, StoreEntry]]:
-    return ((name, stored) for name, stored in folder.proofs if name.level is ProofLevel.RESTORABLE)
+    def _month_bounds(self, times: Sequence[datetime]) -> tuple[int, int]:
+        return bisect_left(times, self.month.start), bisect_left(times, self.month.end)
 
 
-def _drills(
-    archive: Archive, month: Month, catalogue: Catalogue, folders: Iterable[SnapshotFolder]
-) -> Iterator[tuple[str, Proof]]:
+def _list_drills(folder: SnapshotFolder) -> Iterator[tuple[VerificationName, StoreEntry]]:
+    return ((name, stored) for name, stored in folder.verifications if name.level is VerificationLevel.RESTORABLE)
+
+
+def _read_drills(
+    archive: Archive, month: Month, catalog: Catalog, folders: Iterable[SnapshotFolder]
+) -> Iterator[tuple[str, Verification]]:
     """Yield the snapshot ID and result of every drill in the month.
 
     The catalog contains only the latest drill of each snapshot, so earlier drills are read from the store.
     """
-    snapshots = {snapshot.id: snapshot for snapshot in catalogue.snapshots}
+    snapshots = {snapshot.id: snapshot for snapshot in catalog.snapshots}
     for folder in folders:
         if (snapshot := snapshots.get(folder.snapshot_id)) is None:
             continue
-        for name, stored in _drills_of(folder):
+        for name, stored in _list_drills(folder):
             if name.at not in month:
                 continue
             cataloged = [
                 verification
-                for verification in snapshot.proofs
-                if verification.level is name.level and time_text(verification.at) == time_text(name.at)
+                for verification in snapshot.verifications
+                if verification.level is name.level
+                and format_compact_time(verification.at) == format_compact_time(name.at)
             ]
             drills = cataloged or _read_drill(archive, stored, snapshot)
             yield from ((str(snapshot.id), drill) for drill in drills)
 
 
-def _read_drill(archive: Archive, stored: StoreEntry, snapshot: Snapshot) -> list[Proof]:
+def _read_drill(archive: Archive, stored: StoreEntry, snapshot: Snapshot) -> list[Verification]:
     """Return a list with the stored drill result, or an empty list if it is missing, invalid or an untrusted pass."""
     with suppress(ObjectMissing, ManifestInvalid):
-        loaded = archive.read(Proof, stored.key)
+        loaded = archive.read(Verification, stored.key)
         drill = loaded.record
-        is_trusted = loaded.vouching.is_enough
-        if drill.level is ProofLevel.RESTORABLE and (
-            not drill.passed or (is_trusted and drill.is_about(snapshot.manifest))
+        is_trusted = loaded.signature.is_acceptable
+        if drill.level is VerificationLevel.RESTORABLE and (
+            not drill.passed or (is_trusted and drill.matches(snapshot.manifest))
         ):
             return [drill]
     return []
 
 
-def _unreadable(listed: Iterable[ListedLine], readable: Iterable[RemovalLine]) -> Iterator[UnreadableEntry]:
+def _unreadable_removals(
+    listed: Iterable[ListedRemoval], readable: Iterable[CheckedRemoval]
+) -> Iterator[UnreadableEntry]:
     """Yield an entry for each removal record that was listed but could not be read."""
     readable_ids = {removal.removed.id for removal in readable}
     for removal in listed:
@@ -198,7 +205,10 @@ def write_report(
     """
     files = {f"{name}{suffix}": body for suffix, body in bodies.items()}
     if signatures is not None:
-        signed = {f"{file}.sig": signatures.sign_file(body, purpose=PURPOSE).encode() for file, body in files.items()}
+        signed = {
+            f"{file}.sig": signatures.sign_file(body, purpose=REPORT_SIGNATURE_NAMESPACE).encode()
+            for file, body in files.items()
+        }
         files = signed | files
     pages = [f"{name}{suffix}" for suffix in reversed(tuple(bodies))]
     existing = [file for file in (*pages, *(f"{page}.sig" for page in pages)) if (directory / file).exists()]
@@ -210,7 +220,7 @@ def write_report(
             "--to.",
         )
     for file, body in files.items():
-        with whole_file(sink, directory / file, overwrite=overwrite) as part:
+        with atomic_file(sink, directory / file, overwrite=overwrite) as part:
             part.write(body)
     for file in existing:  # Delete stale signatures of the replaced report.
         if file not in files:

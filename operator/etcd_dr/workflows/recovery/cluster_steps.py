@@ -16,15 +16,15 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from etcd_dr import boltdb
-from etcd_dr.domain.cluster import Alarm, Member, MemberStatus, id_text, parse_id_text
+from etcd_dr.domain.cluster import Alarm, Member, MemberStatus, format_etcd_id, parse_etcd_id
 from etcd_dr.domain.database import DatabaseStatus, HashKv
-from etcd_dr.domain.members.urls import place_of
-from etcd_dr.domain.nodes.platforms import platform_named, talosctl, wipe_etcd
+from etcd_dr.domain.members.urls import url_host_port
+from etcd_dr.domain.nodes.platforms import get_platform, talosctl, wipe_etcd_command
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.journal import Facts
+from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.talos import REPLACE_CONTAINER
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL
-from etcd_dr.domain.text import for_count
+from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import (
     AccessDenied,
     EtcdError,
@@ -38,24 +38,24 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.recovery.data_directories import predicted_hash
-from etcd_dr.workflows.recovery.member_steps import PASSES, member_at
-from etcd_dr.workflows.recovery.node_steps import has_ended, look_if_ended
-from etcd_dr.workflows.recovery.source_data import old_passwords, save_snapshot
-from etcd_dr.workflows.recovery.talos_steps import look_at_node
-from etcd_dr.workflows.recovery.work import Answer, NotYet, Work
+from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, ResultT
+from etcd_dr.workflows.recovery.member_steps import RETRYABLE_MEMBERSHIP_REASONS, open_member
+from etcd_dr.workflows.recovery.node_steps import etcd_exited_error, inspect_if_exited
+from etcd_dr.workflows.recovery.source_data import reverted_password_hint, save_snapshot
+from etcd_dr.workflows.recovery.talos_steps import inspect_talos_node
 from etcd_dr.workflows.snapshots.claim import claim_prefix
-from etcd_dr.workflows.snapshots.take import SnapshotOrder, take_snapshot
+from etcd_dr.workflows.snapshots.take import TakeSnapshotRequest, take_snapshot
 
-_LOOK_AT_PROCESSES_EVERY = 5.0
-_PROMOTION_SECONDS = 660.0
+_PROCESS_CHECK_INTERVAL_SECONDS = 5.0
+_PROMOTION_TIMEOUT_SECONDS = 660.0
 """Talos stops trying to promote a learner after 10 minutes. A promotion can take 135 s (siderolabs/talos#14097)."""
-_TRIES = 5
-_AGREEMENT_SECONDS = 60.0
-_NO_WRITE = "the write test was skipped because no etcd client certificates are configured"
-_WITHOUT_STORE: Facts = {"skipped": "this recovery does not write to the store"}
+_MAX_HASH_ATTEMPTS = 5
+_AGREEMENT_TIMEOUT_SECONDS = 60.0
+_WRITE_TEST_SKIPPED = "the write test was skipped because no etcd client certificates are configured"
+_SKIPPED_WITHOUT_STORE: StepFacts = {"skipped": "this recovery does not write to the store"}
 
 
-def await_joined(step: steps.AwaitJoined, execution: Work) -> Facts:
+def await_joined(step: steps.AwaitJoined, execution: RecoveryExecution) -> StepFacts:
     """Wait until a joining member has created its WAL, which shows that it has queried its peers' versions.
 
     Through at least etcd 3.5.30, that query has no timeout, and the member does not respond to version queries until
@@ -63,62 +63,64 @@ def await_joined(step: steps.AwaitJoined, execution: Work) -> Facts:
     (server/etcdserver/cluster_util.go, getVersion). The client port cannot be used for this check, because it may not
     respond until the cluster has quorum.
     """
-    processes = _ProcessWatch([step.node], execution)
+    processes = _EtcdProcessMonitor([step.node], execution)
     deadline = execution.limits.node_deadline
 
-    def check() -> Facts:
+    def check() -> StepFacts:
         processes.check()
         try:
-            node_state = execution.node(step.node).look(deadline=deadline)
+            node_state = execution.node(step.node).inspect(deadline=deadline)
         except NodeError as error:
-            raise NotYet(f"{error.subject}: {error.message}") from error
+            raise ConditionNotMet(f"{error.subject}: {error.message}") from error
         if node_state.data is None or node_state.data.member_id is None:
-            raise NotYet(
+            raise ConditionNotMet(
                 f"{step.node}: {node_state.problem or 'the joining member has not reached the other members yet'}"
             )
-        return {"member_id": id_text(node_state.data.member_id)}
+        return {"member_id": format_etcd_id(node_state.data.member_id)}
 
     return execution.retry(check, seconds=deadline)
 
 
-def await_members(step: steps.MembersWait, execution: Work) -> Facts:
+def await_members(step: steps.AwaitMembersStep, execution: RecoveryExecution) -> StepFacts:
     """Wait until the members serve requests, agree on a leader and are no longer learners.
 
     Raises VerificationFailed immediately if the wrong cluster or member responds, and NodeFault if a member has failed
     permanently. Raises MemberTimeout, listing the unmet conditions, if the deadline passes.
     """
-    processes = _ProcessWatch(
+    processes = _EtcdProcessMonitor(
         [planned.node for planned in execution.plan.steps if isinstance(planned, steps.StartEtcd)], execution
     )
-    promotions = _PromotionWatch(step, execution) if isinstance(step, steps.TalosAwaitMembers) else None
+    promotions = _TalosLearnerPromoter(step, execution) if isinstance(step, steps.TalosAwaitMembers) else None
     denied_addresses: set[str] = set()
 
-    def check() -> Facts:
+    def check() -> StepFacts:
         processes.check()
         denied_addresses.clear()
-        members, statuses = _look_at_all(step, execution, on_denied=denied_addresses.add)
+        members, statuses = _query_members(step, execution, on_denied=denied_addresses.add)
         awaited = [
-            member for member in members or () if {id_text(member.id), member.name}.isdisjoint(step.may_be_absent)
+            member
+            for member in members or ()
+            if {format_etcd_id(member.id), member.name}.isdisjoint(step.may_be_absent)
         ]
         problems = [status for status in statuses.values() if isinstance(status, str)]
-        problems += [f"member {_named(member)} is still a learner" for member in awaited if member.is_learner]
+        problems += [f"member {_format_member(member)} is still a learner" for member in awaited if member.is_learner]
         serving = {address: status for address, status in statuses.items() if isinstance(status, MemberStatus)}
         if promotions is not None and members is not None:
             running = {status.member_id for status in serving.values()}
             promotions.check([member for member in awaited if member.is_learner], running=running)
         if problems or members is None:
-            raise NotYet("; ".join(dict.fromkeys(problems)) or "cannot read the member list yet")
+            raise ConditionNotMet("; ".join(dict.fromkeys(problems)) or "cannot read the member list yet")
         if isinstance(step, steps.AwaitCluster):
             _check_ids(step, serving)
-        check_unity(serving)
-        _check_list(step, members, awaited, serving)
+        check_single_cluster(serving)
+        _check_member_list(step, members, awaited, serving)
         first = next(iter(serving.values()))
-        names = ", ".join(map(_named, members))
+        names = ", ".join(map(_format_member, members))
         return {
-            "cluster_id": id_text(first.cluster_id) if first.cluster_id else None,
-            "leader_id": id_text(first.leader_id),
+            "cluster_id": format_etcd_id(first.cluster_id) if first.cluster_id else None,
+            "leader_id": format_etcd_id(first.leader_id),
             # The type differs by platform for compatibility with existing journals.
-            "members": names if step.through_nodes else len(serving),
+            "members": names if step.uses_machine_api else len(serving),
             "voters": sum(not member.is_learner for member in members),
             "listed": names,
             "version": first.version,
@@ -128,16 +130,16 @@ def await_members(step: steps.MembersWait, execution: Work) -> Facts:
         return execution.retry(check, seconds=step.deadline_seconds)
     except MemberTimeout as error:
         if denied_addresses:
-            error.next_step = hint(old_passwords(execution), error.next_step)
+            error.next_step = hint(reverted_password_hint(execution), error.next_step)
         raise
 
 
-def _named(member: Member) -> str:
-    return f"{member.name or 'unnamed'} {id_text(member.id)}"
+def _format_member(member: Member) -> str:
+    return f"{member.name or 'unnamed'} {format_etcd_id(member.id)}"
 
 
-def _look_at_all(
-    step: steps.MembersWait, execution: Work, *, on_denied: Callable[[str], None]
+def _query_members(
+    step: steps.AwaitMembersStep, execution: RecoveryExecution, *, on_denied: Callable[[str], None]
 ) -> tuple[Sequence[Member] | None, Mapping[str, MemberStatus | str]]:
     """Return the member list and the status of the member at each of the step's addresses.
 
@@ -148,68 +150,68 @@ def _look_at_all(
 
     def list_members() -> Sequence[Member] | None:
         try:
-            with member_at(step.places[0], step, execution) as member:
+            with open_member(step.contact_points[0], step, execution) as member:
                 return member.members()
         except EtcdError:
             return None
 
     def read_status(address: str) -> MemberStatus | str:
         try:
-            with member_at(address, step, execution) as member:
+            with open_member(address, step, execution) as member:
                 return member.serving()
-        except NotYet as reason:
+        except ConditionNotMet as reason:
             return str(reason)
         except EtcdError as error:
             # Only a denial by Talos is final. A denial by etcd depends on the users in the restored data.
-            if isinstance(error, AccessDenied) and step.through_nodes:
+            if isinstance(error, AccessDenied) and step.uses_machine_api:
                 raise
             if isinstance(error, AccessDenied):
                 on_denied(address)
             return str(error)
 
-    with ThreadPoolExecutor(1 + len(step.places), thread_name_prefix="await") as pool:
+    with ThreadPoolExecutor(1 + len(step.contact_points), thread_name_prefix="await") as pool:
         members = pool.submit(list_members)
-        statuses = dict(zip(step.places, pool.map(read_status, step.places), strict=True))
+        statuses = dict(zip(step.contact_points, pool.map(read_status, step.contact_points), strict=True))
         return members.result(), statuses
 
 
-class _ProcessWatch:
+class _EtcdProcessMonitor:
     """Periodically checks that the etcd processes started by the recovery are still running."""
 
-    def __init__(self, nodes: Sequence[str], work: Work) -> None:
-        self._work = work
+    def __init__(self, nodes: Sequence[str], execution: RecoveryExecution) -> None:
+        self._execution = execution
         self._nodes = nodes
-        self._next_look = work.context.clock.monotonic() + _LOOK_AT_PROCESSES_EVERY
-        self._ended: set[str] = set()
+        self._next_check_at = execution.context.clock.monotonic() + _PROCESS_CHECK_INTERVAL_SECONDS
+        self._exited_nodes: set[str] = set()
 
     def check(self) -> None:
         """Raise NodeFault if etcd was down on a node in two consecutive checks. Unreachable nodes are ignored."""
-        clock = self._work.ports.context.clock
-        if clock.monotonic() < self._next_look:
+        clock = self._execution.ports.context.clock
+        if clock.monotonic() < self._next_check_at:
             return
         for name in self._nodes:
-            node_state = None if self._runs(name) else look_if_ended(name, self._work)
+            node_state = None if self._may_be_running(name) else inspect_if_exited(name, self._execution)
             if node_state is None:
-                self._ended.discard(name)
-            elif name in self._ended:
-                raise has_ended(
+                self._exited_nodes.discard(name)
+            elif name in self._exited_nodes:
+                raise etcd_exited_error(
                     "etcd exited after it was started",
                     node_state,
                     next_step="Fix the problem that prevents etcd from starting.",
                 )
             else:
-                self._ended.add(name)
-        self._next_look = clock.monotonic() + _LOOK_AT_PROCESSES_EVERY
+                self._exited_nodes.add(name)
+        self._next_check_at = clock.monotonic() + _PROCESS_CHECK_INTERVAL_SECONDS
 
-    def _runs(self, name: str) -> bool:
+    def _may_be_running(self, name: str) -> bool:
         """Check only the process, because a full inspection would add load to a node that is starting etcd."""
         try:
-            return self._work.node(name).etcd_runs(deadline=self._work.limits.node_deadline)
+            return self._execution.node(name).is_etcd_running(deadline=self._execution.limits.node_deadline)
         except NodeError:
             return True
 
 
-class _PromotionWatch:
+class _TalosLearnerPromoter:
     """Promotes learners on Talos if the etcd API is configured, and detects learners that are stuck.
 
     A Talos node retries joining for 30 minutes and promotion for 10 minutes. The Talos API cannot promote a learner,
@@ -217,38 +219,38 @@ class _PromotionWatch:
     Talos 1.13 and earlier take a minute or two for a promotion that takes a second through the etcd API.
     """
 
-    def __init__(self, step: steps.TalosAwaitMembers, work: Work) -> None:
+    def __init__(self, step: steps.TalosAwaitMembers, execution: RecoveryExecution) -> None:
         self._step = step
-        self._work = work
-        self._since: dict[int, float] = {}
-        host = place_of(f"talos://{step.via}")[0]
-        endpoints = work.ports.etcd.endpoints if work.ports.etcd is not None else ()
-        self._endpoint = next((url for url in endpoints if place_of(url)[0] == host), None)
+        self._execution = execution
+        self._learner_since: dict[int, float] = {}
+        host = url_host_port(f"talos://{step.via}")[0]
+        endpoints = execution.ports.etcd.endpoints if execution.ports.etcd is not None else ()
+        self._endpoint = next((url for url in endpoints if url_host_port(url)[0] == host), None)
 
     def check(self, learners: Sequence[Member], *, running: Container[int]) -> None:
         """Promote the running learners. Raises NodeFault if a member has been a learner for too long."""
-        now = self._work.ports.context.clock.monotonic()
-        self._since = {member.id: self._since.get(member.id, now) for member in learners}
+        now = self._execution.ports.context.clock.monotonic()
+        self._learner_since = {member.id: self._learner_since.get(member.id, now) for member in learners}
         for member in learners:
-            if now - self._since[member.id] >= _PROMOTION_SECONDS:
-                raise _stuck(member, self._step, self._work)
+            if now - self._learner_since[member.id] >= _PROMOTION_TIMEOUT_SECONDS:
+                raise _stuck_learner_error(member, self._step, self._execution)
             if self._endpoint is not None and member.id in running:
                 self._promote(member, self._endpoint)
 
     def _promote(self, learner: Member, endpoint: str) -> None:
         """Try to promote the learner. After a non-retryable error, leave all further promotions to Talos."""
-        execution = self._work
+        execution = self._execution
         try:
             with execution.admin(endpoint) as admin:
                 admin.promote(learner.id, deadline=execution.limits.call_deadline)
         except EtcdError as error:
-            if error.context.get("reason") not in PASSES:
+            if error.context.get("reason") not in RETRYABLE_MEMBERSHIP_REASONS:
                 execution.warn("recovery.not_promoted", node=self._step.via, error=error)
                 self._endpoint = None
 
 
-def _stuck(member: Member, step: steps.TalosAwaitMembers, execution: Work) -> NodeFault:
-    member_id = id_text(member.id)
+def _stuck_learner_error(member: Member, step: steps.TalosAwaitMembers, execution: RecoveryExecution) -> NodeFault:
+    member_id = format_etcd_id(member.id)
     hosts = {urlsplit(url).hostname for url in member.peer_urls}
     node = next((name for name in step.nodes if name in hosts), "")
     return NodeFault(
@@ -258,43 +260,43 @@ def _stuck(member: Member, step: steps.TalosAwaitMembers, execution: Work) -> No
         next_step=hint(
             "Remove the member:",
             ShellCommand(talosctl(step.via, "etcd", "remove-member", member_id)),
-            _emptied(node or "NODE_ADDRESS", execution, like=node or step.via),
+            _wipe_hint(node or "NODE_ADDRESS", execution, reference_node=node or step.via),
             "Finally, resume the recovery. The node joins the cluster again.",
         ),
         context={"member": member.name, "member_id": member_id, "reason": "learner-stuck"},
     )
 
 
-def _emptied(name: str, execution: Work, *, like: str) -> str:
+def _wipe_hint(name: str, execution: RecoveryExecution, *, reference_node: str) -> str:
     """Return a hint for wiping a node, based on the partition layout of `reference_node`."""
     try:
-        talos = look_at_node(execution, like)
+        talos = inspect_talos_node(execution, reference_node)
     except EtcdError:
-        return hint("Then wipe the member's node:", ShellCommand(wipe_etcd(name)))
+        return hint("Then wipe the member's node:", ShellCommand(wipe_etcd_command(name)))
     if talos.release.is_container:
         return f"Then {REPLACE_CONTAINER}."
-    return hint("Then wipe the member's node:", ShellCommand(wipe_etcd(name, talos.wipe_labels)))
+    return hint("Then wipe the member's node:", ShellCommand(wipe_etcd_command(name, talos.wipe_labels)))
 
 
 def _check_ids(step: steps.AwaitCluster, statuses: Mapping[str, MemberStatus]) -> None:
     for endpoint, status in statuses.items():
-        if step.cluster_id not in (None, id_text(status.cluster_id)):
-            raise _wrong(
+        if step.cluster_id not in (None, format_etcd_id(status.cluster_id)):
+            raise _wrong_endpoint_error(
                 endpoint,
-                f"the endpoint belongs to cluster {id_text(status.cluster_id)}, but cluster {step.cluster_id} was "
+                f"the endpoint belongs to cluster {format_etcd_id(status.cluster_id)}, but cluster {step.cluster_id} was "
                 "expected",
             )
-    responding_ids = sorted({id_text(status.member_id) for status in statuses.values()})
+    responding_ids = sorted({format_etcd_id(status.member_id) for status in statuses.values()})
     missing = [f"{name} {member_id}" for name, member_id in step.member_ids.items() if member_id not in responding_ids]
     if missing:
         message = (
-            f"{for_count(len(missing), 'member', 'members')} {', '.join(missing)} did not respond at any endpoint "
+            f"{singular_or_plural(len(missing), 'member', 'members')} {', '.join(missing)} did not respond at any endpoint "
             f"(responding members: {', '.join(responding_ids)})"
         )
-        raise _wrong(", ".join(statuses), message)
+        raise _wrong_endpoint_error(", ".join(statuses), message)
 
 
-def _wrong(endpoint: str, message: str) -> VerificationFailed:
+def _wrong_endpoint_error(endpoint: str, message: str) -> VerificationFailed:
     return VerificationFailed(
         message,
         subject=endpoint,
@@ -303,22 +305,27 @@ def _wrong(endpoint: str, message: str) -> VerificationFailed:
     )
 
 
-def check_unity(statuses: Mapping[str, MemberStatus]) -> None:
+def check_single_cluster(statuses: Mapping[str, MemberStatus]) -> None:
     """Raise `NotYet` unless the members are distinct voters of one cluster and agree on a leader."""
     leaders = {status.leader_id for status in statuses.values()}
     learners = [address for address, status in statuses.items() if status.is_learner]
     if len({status.cluster_id for status in statuses.values()}) != 1:
-        raise NotYet("the endpoints belong to different clusters")
+        raise ConditionNotMet("the endpoints belong to different clusters")
     if len({status.member_id for status in statuses.values()}) != len(statuses):
-        raise NotYet("two endpoints point to the same member")
+        raise ConditionNotMet("two endpoints point to the same member")
     if 0 in leaders or len(leaders) != 1:
-        raise NotYet("the members have not agreed on a leader yet")
+        raise ConditionNotMet("the members have not agreed on a leader yet")
     if learners:
-        raise NotYet(f"{', '.join(learners)} {for_count(len(learners), 'is still a learner', 'are still learners')}")
+        raise ConditionNotMet(
+            f"{', '.join(learners)} {singular_or_plural(len(learners), 'is still a learner', 'are still learners')}"
+        )
 
 
-def _check_list(
-    step: steps.MembersWait, members: Sequence[Member], awaited: Sequence[Member], serving: Mapping[str, MemberStatus]
+def _check_member_list(
+    step: steps.AwaitMembersStep,
+    members: Sequence[Member],
+    awaited: Sequence[Member],
+    serving: Mapping[str, MemberStatus],
 ) -> None:
     """Raise `NotYet` if the serving members do not match the member list.
 
@@ -328,13 +335,13 @@ def _check_list(
     listed_ids = {member.id for member in members}
     for address, status in serving.items():
         if status.member_id not in listed_ids:
-            raise NotYet(f"{address}: member {id_text(status.member_id)} is not in the member list")
+            raise ConditionNotMet(f"{address}: member {format_etcd_id(status.member_id)} is not in the member list")
     unresponsive = [member for member in awaited if member.id not in responding_ids]
-    if unresponsive and not step.through_nodes:
-        raise NotYet(f"member {unresponsive[0].label} is in the member list but is not responding")
+    if unresponsive and not step.uses_machine_api:
+        raise ConditionNotMet(f"member {unresponsive[0].label} is in the member list but is not responding")
 
 
-def verify_cluster(step: steps.VerifyCluster, execution: Work) -> Facts:
+def verify_cluster(step: steps.VerifyCluster, execution: RecoveryExecution) -> StepFacts:
     """Verify the recovered cluster, and raise VerificationFailed if a check fails.
 
     1. All members must be voters, and must report the same member list and leader.
@@ -345,25 +352,27 @@ def verify_cluster(step: steps.VerifyCluster, execution: Work) -> Facts:
 
     Each check is retried separately during a leader election. The `not_compared` result describes any skipped checks.
     """
-    membership = execution.retry(partial(_agreement, step, execution, set()), seconds=_AGREEMENT_SECONDS)
-    etcd_execution = execution.through_etcd()
+    membership = execution.retry(partial(_check_agreement, step, execution, set()), seconds=_AGREEMENT_TIMEOUT_SECONDS)
+    etcd_execution = execution.using_etcd_api()
     if etcd_execution is None:
-        return membership | _compare_copies(step, execution)
-    endpoints = _endpoints_on_nodes(step, etcd_execution) if step.through_nodes else step.places
+        return membership | _compare_snapshots(step, execution)
+    endpoints = _endpoints_on_nodes(step, etcd_execution) if step.uses_machine_api else step.contact_points
     return membership | _compare_live(step, etcd_execution, endpoints) | {"not_compared": ""}
 
 
-def _endpoints_on_nodes(step: steps.VerifyCluster, execution: Work) -> Sequence[str]:
+def _endpoints_on_nodes(step: steps.VerifyCluster, execution: RecoveryExecution) -> Sequence[str]:
     """Return the etcd endpoints on the step's nodes, or all endpoints if no host name matches.
 
     Other nodes are excluded because they may be down until a later recovery repairs them.
     """
-    hosts = {place_of(f"//{node}")[0] for node in step.places}
+    hosts = {url_host_port(f"//{node}")[0] for node in step.contact_points}
     endpoints = execution.ports.connector.endpoints
-    return [endpoint for endpoint in endpoints if place_of(endpoint)[0] in hosts] or endpoints
+    return [endpoint for endpoint in endpoints if url_host_port(endpoint)[0] in hosts] or endpoints
 
 
-def _agreement(step: steps.VerifyCluster, execution: Work, previous_mismatches: set[str]) -> Facts:
+def _check_agreement(
+    step: steps.VerifyCluster, execution: RecoveryExecution, previous_mismatches: set[str]
+) -> StepFacts:
     """Check that all members are voters and report the same member list and leader.
 
     `previous_mismatches` keeps state between attempts. If the same mismatch occurs twice, it indicates two separate
@@ -371,14 +380,14 @@ def _agreement(step: steps.VerifyCluster, execution: Work, previous_mismatches: 
     """
 
     def query(address: str) -> tuple[Sequence[Member], MemberStatus]:
-        with member_at(address, step, execution) as member:
+        with open_member(address, step, execution) as member:
             return member.members(), member.status(deadline=execution.limits.call_deadline)
 
-    responses = _side_by_side(query, step.places)
+    responses = _query_concurrently(query, step.contact_points)
     lists = {address: tuple(sorted(member.id for member in members)) for address, (members, _) in responses.items()}
     statuses = {address: status for address, (_, status) in responses.items()}
     if len(set(lists.values())) != 1:
-        details = "; ".join(f"{address} lists {', '.join(map(id_text, ids))}" for address, ids in lists.items())
+        details = "; ".join(f"{address} lists {', '.join(map(format_etcd_id, ids))}" for address, ids in lists.items())
         if details in previous_mismatches:
             raise VerificationFailed(
                 f"the member lists differ: {details}",
@@ -390,23 +399,23 @@ def _agreement(step: steps.VerifyCluster, execution: Work, previous_mismatches: 
                 ),
             )
         previous_mismatches.add(details)
-        raise NotYet(f"the member lists differ: {details}")
+        raise ConditionNotMet(f"the member lists differ: {details}")
     missing = [address for address, status in statuses.items() if status.member_id not in lists[address]]
     if missing:
-        raise NotYet(f"the member list on {', '.join(missing)} does not include the local member")
-    check_unity(statuses)
+        raise ConditionNotMet(f"the member list on {', '.join(missing)} does not include the local member")
+    check_single_cluster(statuses)
     leader = next((address for address, status in statuses.items() if status.is_leader), "")
-    last_members, _ = responses[step.places[-1]]
+    last_members, _ = responses[step.contact_points[-1]]
     voters = sum(not member.is_learner for member in last_members)
     return {"members": len(lists), "voters": voters, "leader": leader}
 
 
-def _compare_live(step: steps.VerifyCluster, execution: Work, endpoints: Sequence[str]) -> Facts:
+def _compare_live(step: steps.VerifyCluster, execution: RecoveryExecution, endpoints: Sequence[str]) -> StepFacts:
     """Check the hashes, revision and alarms through the etcd API, then run the write test."""
     predicted = predicted_hash(execution)
     member_ids = execution.retry(lambda: _identify_members(step, endpoints, execution))
     hashes = execution.retry(
-        lambda: _ask_all(member_ids, execution, revision=predicted.revision if predicted else None)
+        lambda: _read_hashes(member_ids, execution, revision=predicted.revision if predicted else None)
     )
     facts = _compare_hashes(hashes, predicted, execution)
 
@@ -422,21 +431,25 @@ def _compare_live(step: steps.VerifyCluster, execution: Work, endpoints: Sequenc
     return facts | {"current_revision": revision, "written_at_revision": written_at}
 
 
-def _identify_members(step: steps.VerifyCluster, endpoints: Sequence[str], execution: Work) -> dict[str, int]:
+def _identify_members(
+    step: steps.VerifyCluster, endpoints: Sequence[str], execution: RecoveryExecution
+) -> dict[str, int]:
     """Return the member ID for each endpoint. Raises `NotYet` if a load balancer led two endpoints to one member."""
 
     def read_member_id(endpoint: str) -> int:
         with execution.member(endpoint) as member:
             return member.status(deadline=execution.limits.call_deadline).member_id
 
-    member_ids = _side_by_side(read_member_id, endpoints)
+    member_ids = _query_concurrently(read_member_id, endpoints)
     # A Talos node can have several configured endpoints. Its member was already identified through the node.
-    if not step.through_nodes and len(set(member_ids.values())) != len(member_ids):
-        raise NotYet("two endpoints point to the same member")
+    if not step.uses_machine_api and len(set(member_ids.values())) != len(member_ids):
+        raise ConditionNotMet("two endpoints point to the same member")
     return member_ids
 
 
-def _ask_all(member_ids: Mapping[str, int], execution: Work, *, revision: int | None) -> dict[str, HashKv]:
+def _read_hashes(
+    member_ids: Mapping[str, int], execution: RecoveryExecution, *, revision: int | None
+) -> dict[str, HashKv]:
     """Return each member's hash at `revision`, which defaults to the first member's current revision.
 
     If a concurrent compaction makes the hashes incomparable, all members are queried again. For a revision that was
@@ -446,21 +459,21 @@ def _ask_all(member_ids: Mapping[str, int], execution: Work, *, revision: int | 
     endpoints = list(member_ids)
 
     def read_hash(endpoint: str, revision: int | None) -> HashKv:
-        return _ask(endpoint, member_ids[endpoint], execution, revision=revision)
+        return _read_hash(endpoint, member_ids[endpoint], execution, revision=revision)
 
     hashes: dict[str, HashKv] = {}
-    for _ in range(_TRIES):
+    for _ in range(_MAX_HASH_ATTEMPTS):
         first, *others = endpoints
         if revision is None:
             hashes = {first: read_hash(first, None)}
-            hashes |= _side_by_side(partial(read_hash, revision=hashes[first].revision), others)
+            hashes |= _query_concurrently(partial(read_hash, revision=hashes[first].revision), others)
         else:
-            hashes = _side_by_side(partial(read_hash, revision=revision), endpoints)
+            hashes = _query_concurrently(partial(read_hash, revision=revision), endpoints)
         if len({(hash_kv.revision, hash_kv.compact_revision) for hash_kv in hashes.values()}) == 1:
             return hashes
         if revision is None:
             _write_and_read(endpoints, execution)
-        execution.ports.pause(execution.limits.look_again_seconds)
+        execution.ports.pause(execution.limits.poll_interval_seconds)
     details = ", ".join(f"{endpoint} at {hash_kv.compact_revision}" for endpoint, hash_kv in hashes.items())
     raise VerificationFailed(
         f"cannot compare the members' hashes because their compaction revisions did not match ({details})",
@@ -472,15 +485,15 @@ def _ask_all(member_ids: Mapping[str, int], execution: Work, *, revision: int | 
     )
 
 
-def _side_by_side(query: Callable[[str], Answer], addresses: Sequence[str]) -> dict[str, Answer]:
+def _query_concurrently(query: Callable[[str], ResultT], addresses: Sequence[str]) -> dict[str, ResultT]:
     """Call `query` for all addresses concurrently. If several calls fail, raise the error of the first address."""
     with ThreadPoolExecutor(max(1, len(addresses)), thread_name_prefix="verify") as pool:
         return dict(zip(addresses, pool.map(query, addresses), strict=True))
 
 
-def _ask(endpoint: str, member_id: int, work: Work, *, revision: int | None) -> HashKv:
-    limits = work.limits
-    with work.member(endpoint) as member:
+def _read_hash(endpoint: str, member_id: int, execution: RecoveryExecution, *, revision: int | None) -> HashKv:
+    limits = execution.limits
+    with execution.member(endpoint) as member:
         member.pin(member_id)
         status = member.status(deadline=limits.call_deadline)
         deadline = limits.snapshot.hash_deadline(status.db_size_bytes)
@@ -494,26 +507,26 @@ def _ask(endpoint: str, member_id: int, work: Work, *, revision: int | None) -> 
             return member.hash_kv(revision=0, deadline=deadline)
 
 
-def _compare_copies(step: steps.VerifyCluster, execution: Work) -> Facts:
+def _compare_snapshots(step: steps.VerifyCluster, execution: RecoveryExecution) -> StepFacts:
     """Check the hashes, revision and alarms through the Talos API, using a temporary snapshot of each member."""
-    paths = {name: execution.place.path("verify", f"{name}.db") for name in step.places}
+    paths = {name: execution.workspace.path("verify", f"{name}.db") for name in step.contact_points}
     try:
-        statuses = {name: _take(name, path, execution) for name, path in paths.items()}
+        statuses = {name: _save_node_snapshot(name, path, execution) for name, path in paths.items()}
         revision = min(status.current_revision for status in statuses.values())
         _check_revision(revision, step, execution)
-        facts = {"current_revision": revision} | _hashes_of_copies(paths, statuses, execution)
+        facts = {"current_revision": revision} | _compare_snapshot_hashes(paths, statuses, execution)
     finally:
-        execution.place.discard(execution.place.directory / "verify")
+        execution.workspace.discard(execution.workspace.directory / "verify")
 
     def read_alarms() -> Sequence[Alarm]:
-        with member_at(step.places[0], step, execution) as member:
+        with open_member(step.contact_points[0], step, execution) as member:
             return member.alarms()
 
     _check_alarms(execution.retry(read_alarms), execution)
     return facts
 
 
-def _take(name: str, path: Path, execution: Work) -> DatabaseStatus:
+def _save_node_snapshot(name: str, path: Path, execution: RecoveryExecution) -> DatabaseStatus:
     with execution.talos(name) as node:
         save_snapshot(execution, node, path, subject=name, size_bytes=8 << 30)
     examination = boltdb.examine(path, live_keys=False)
@@ -522,7 +535,9 @@ def _take(name: str, path: Path, execution: Work) -> DatabaseStatus:
     return examination.status
 
 
-def _hashes_of_copies(paths: Mapping[str, Path], statuses: Mapping[str, DatabaseStatus], execution: Work) -> Facts:
+def _compare_snapshot_hashes(
+    paths: Mapping[str, Path], statuses: Mapping[str, DatabaseStatus], execution: RecoveryExecution
+) -> StepFacts:
     """Compare HashKV at the predicted revision if all snapshots have it, or else at their latest common revision."""
     predicted = predicted_hash(execution)
     compact_revision = max(status.compact_revision for status in statuses.values())
@@ -536,19 +551,22 @@ def _hashes_of_copies(paths: Mapping[str, Path], statuses: Mapping[str, Database
             for name, path in paths.items()
         }
     except RevisionUnavailable as error:
-        return {"hash": None, "not_compared": f"the members' data could not be compared ({error.message}); {_NO_WRITE}"}
+        return {
+            "hash": None,
+            "not_compared": f"the members' data could not be compared ({error.message}); {_WRITE_TEST_SKIPPED}",
+        }
     facts = _compare_hashes(hashes, predicted, execution)
     if predicted is not None and not facts["is_as_predicted"]:
         return facts | {
             "not_compared": (
                 "the members have the same data as each other. They could not be compared with the restored "
-                f"data because of new writes or a compaction; {_NO_WRITE}"
+                f"data because of new writes or a compaction; {_WRITE_TEST_SKIPPED}"
             )
         }
-    return facts | {"not_compared": _NO_WRITE}
+    return facts | {"not_compared": _WRITE_TEST_SKIPPED}
 
 
-def _compare_hashes(hashes: Mapping[str, HashKv], predicted: HashKv | None, execution: Work) -> Facts:
+def _compare_hashes(hashes: Mapping[str, HashKv], predicted: HashKv | None, execution: RecoveryExecution) -> StepFacts:
     """Return the members' common hash. Raises VerificationFailed if the hashes differ or contradict `predicted`."""
     actual = next(iter(hashes.values()))
     is_comparable = predicted is not None and actual.is_comparable_with(predicted)
@@ -580,7 +598,7 @@ def _compare_hashes(hashes: Mapping[str, HashKv], predicted: HashKv | None, exec
     }
 
 
-def _check_revision(revision: int, step: steps.VerifyCluster, execution: Work) -> None:
+def _check_revision(revision: int, step: steps.VerifyCluster, execution: RecoveryExecution) -> None:
     """Raise VerificationFailed if the revision is lower than a previously observed revision."""
     if revision < step.lowest_revision:
         raise VerificationFailed(
@@ -590,9 +608,9 @@ def _check_revision(revision: int, step: steps.VerifyCluster, execution: Work) -
         )
 
 
-def _check_alarms(alarms: Sequence[Alarm], execution: Work) -> None:
+def _check_alarms(alarms: Sequence[Alarm], execution: RecoveryExecution) -> None:
     if alarms:
-        details = ", ".join(f"{alarm.kind} on member {id_text(alarm.member_id)}" for alarm in alarms)
+        details = ", ".join(f"{alarm.kind} on member {format_etcd_id(alarm.member_id)}" for alarm in alarms)
         raise VerificationFailed(
             f"the cluster has active alarms: {details}",
             subject=execution.plan.cluster,
@@ -607,7 +625,7 @@ def _check_alarms(alarms: Sequence[Alarm], execution: Work) -> None:
         )
 
 
-def _write_and_read(endpoints: Sequence[str], execution: Work) -> int:
+def _write_and_read(endpoints: Sequence[str], execution: RecoveryExecution) -> int:
     """Write a test key through each member, read it through the next, and return the revision of the last write.
 
     Every member is tested because each has its own database and quota, and may be the only endpoint of an API server.
@@ -624,7 +642,7 @@ def _write_and_read(endpoints: Sequence[str], execution: Work) -> int:
             except EtcdError as error:
                 if error.context.get("reason") != "no-space":
                     raise
-                raise _no_room(endpoint, execution) from error
+                raise _quota_exceeded_error(endpoint, execution) from error
             if admins[other].get(key, deadline=deadline) != value:
                 raise VerificationFailed(
                     f"a test key written through {endpoint} has a different value when read through {other}",
@@ -634,27 +652,27 @@ def _write_and_read(endpoints: Sequence[str], execution: Work) -> int:
     return revision
 
 
-def _no_room(endpoint: str, execution: Work) -> VerificationFailed:
-    platform = platform_named(execution.plan.platform)
+def _quota_exceeded_error(endpoint: str, execution: RecoveryExecution) -> VerificationFailed:
+    platform = get_platform(execution.plan.platform)
     return VerificationFailed(
         "the member's database still exceeds its quota, so the cluster rejects all writes",
         subject=endpoint,
         next_step=hint(
-            f"Increase --quota-backend-bytes on every member. Set it in {platform.settings}. etcd recommends at most "
+            f"Increase --quota-backend-bytes on every member. Set it in {platform.settings_location}. etcd recommends at most "
             "8 GiB.",
             "Restart the members one at a time, then disarm the alarm:",
-            ShellCommand(platform.on_any_member("alarm disarm")),
+            ShellCommand(platform.etcdctl_on_any_member("alarm disarm")),
         ),
     )
 
 
-def accept_cluster_id(step: steps.AcceptClusterId, execution: Work) -> Facts:
-    cluster_id = parse_id_text(step.cluster_id)
+def accept_cluster_id(step: steps.AcceptClusterId, execution: RecoveryExecution) -> StepFacts:
+    cluster_id = parse_etcd_id(step.cluster_id)
     archive = execution.ports.shared_archive
     if cluster_id is None:
         raise RecoveryError(f"{step.cluster_id!r} is not a valid cluster ID", subject=execution.recovery_id)
     if archive is None:
-        return dict(_WITHOUT_STORE)
+        return dict(_SKIPPED_WITHOUT_STORE)
     marker, change = claim_prefix(
         archive,
         etcd_cluster_id=cluster_id,
@@ -664,33 +682,33 @@ def accept_cluster_id(step: steps.AcceptClusterId, execution: Work) -> Facts:
     return {"cluster_ids": ", ".join(marker.etcd_cluster_ids), "change": change}
 
 
-def keep_both_ids(_: steps.AcceptClusterId, __: Work) -> Facts:
+def keep_both_ids(_: steps.AcceptClusterId, __: RecoveryExecution) -> StepFacts:
     """Leave the old and new cluster IDs registered after an abort, because snapshots may exist under either ID."""
     return {"kept": "the old and new cluster IDs both remain registered in the store (no action is needed)"}
 
 
-def take_fresh_snapshot(step: steps.TakeSnapshot, execution: Work) -> Facts:
+def take_fresh_snapshot(step: steps.TakeSnapshot, execution: RecoveryExecution) -> StepFacts:
     if execution.ports.shared_archive is None:
-        return dict(_WITHOUT_STORE)
+        return dict(_SKIPPED_WITHOUT_STORE)
     labels = {"recovery": execution.recovery_id}
     if step.cluster_id:  # The plan is about to replace this cluster.
         labels[SAFETY_LABEL] = "true"
-    request = SnapshotOrder(
-        cluster_id=parse_id_text(step.cluster_id) if step.cluster_id else execution.cluster_id,
+    request = TakeSnapshotRequest(
+        cluster_id=parse_etcd_id(step.cluster_id) if step.cluster_id else execution.cluster_id,
         reason="recovery",
         taken_by=execution.recorder.by,
         labels=labels,
         accept_new_cluster_id=True,  # The user confirmed the plan, including any change of cluster ID.
         platform=execution.plan.platform,
     )
-    outcome = take_snapshot(request, ports=execution.ports.tools)
+    outcome = take_snapshot(request, dependencies=execution.ports.tools)
     level = outcome.snapshot.level
-    facts: Facts = {
+    facts: StepFacts = {
         "snapshot_id": str(outcome.snapshot.id),
         "proven": level.value if level is not None else None,
         "revision": outcome.snapshot.summary.revision,
-        "failed_proofs": len(outcome.failed_proofs),
+        "failed_proofs": len(outcome.failed_verifications),
     }
-    if not outcome.snapshot.vouching.is_enough:
+    if not outcome.snapshot.signature.is_acceptable:
         facts["unsigned"] = True
     return facts

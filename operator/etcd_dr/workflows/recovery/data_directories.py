@@ -12,12 +12,12 @@ from pathlib import Path
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.examination import bumped_hash_kv
-from etcd_dr.domain.database import DATABASE, HashKv
+from etcd_dr.domain.database import MEMBER_DATABASE_PATH, HashKv
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.recovery.journal import Facts
+from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, PlaceData, Preflight, TalosPreflight
-from etcd_dr.domain.write_ahead_log import HEAD_BYTES, WalUnreadable, is_first_wal, read_wal_identity
+from etcd_dr.domain.write_ahead_log import WAL_HEAD_BYTES, WalUnreadable, is_first_wal, read_wal_identity
 from etcd_dr.errors import (
     Cancelled,
     EtcdDrError,
@@ -27,18 +27,18 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import FetchingNode
 from etcd_dr.ports.object_store import Download
-from etcd_dr.ports.programs import RestoreOrder
-from etcd_dr.workflows.recovery.source_data import _early_copies, _manifest, planned_bump, source_file
-from etcd_dr.workflows.recovery.work import Work
+from etcd_dr.ports.programs import MemberRestoreRequest
+from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.recovery.source_data import early_copy_paths, planned_bump, read_source_manifest, source_file
 
 
-def _bump_of(facts: Facts, planned: int) -> int:
+def _effective_bump(facts: StepFacts, planned: int) -> int:
     """Return the revision bump from the journal, or `planned` if the journal predates that field."""
     bump = facts.get("bump_revision")
     return bump if isinstance(bump, int) else planned
 
 
-def find_tool(execution: Work) -> Facts:
+def check_restore_tool(execution: RecoveryExecution) -> StepFacts:
     """Return the version of etcdutl for the journal, or an empty result if the plan builds no data directories."""
     bump = planned_bump(execution)
     if bump is None:
@@ -50,7 +50,7 @@ def find_tool(execution: Work) -> Facts:
     }
 
 
-def _server_version(execution: Work) -> EtcdVersion | None:
+def _server_version(execution: RecoveryExecution) -> EtcdVersion | None:
     """Return the etcd minor version recorded in the plan, with a patch version of 0."""
     for step in execution.plan.steps:
         if isinstance(step, Preflight | TalosPreflight) and step.etcdutl_minor:
@@ -58,7 +58,7 @@ def _server_version(execution: Work) -> EtcdVersion | None:
     return None
 
 
-def predicted_hash(execution: Work) -> HashKv | None:
+def predicted_hash(execution: RecoveryExecution) -> HashKv | None:
     """Return the HashKV expected of the new cluster, or None if no data is restored or the source has no hash."""
     bump = planned_bump(execution)
     if bump is None:
@@ -72,78 +72,82 @@ def predicted_hash(execution: Work) -> HashKv | None:
         )
     source_hash = facts.get("hash")
     compacted_hash = facts.get("hash_compacted")
-    bump = _bump_of(facts, bump)
+    bump = _effective_bump(facts, bump)
     if bump and isinstance(compacted_hash, int):
-        return bumped_hash_kv(compacted_hash, last_revision=_whole(facts, "last_record"), bump=bump)
+        return bumped_hash_kv(compacted_hash, last_revision=_integer_fact(facts, "last_record"), bump=bump)
     if not bump and isinstance(source_hash, int):
-        return HashKv(source_hash, _whole(facts, "revision"), _whole(facts, "compact_revision"))
+        return HashKv(source_hash, _integer_fact(facts, "revision"), _integer_fact(facts, "compact_revision"))
     return None
 
 
-def built_directory(execution: Work, member: str) -> Path:
-    return execution.place.path("built", member)
+def built_directory(execution: RecoveryExecution, member: str) -> Path:
+    return execution.workspace.path("built", member)
 
 
-def is_built(step: BuildData, execution: Work) -> bool:
+def is_built(step: BuildData, execution: RecoveryExecution) -> bool:
     """Return whether the member's local data directory is non-empty, without verifying its contents."""
-    return bool(execution.place.names(built_directory(execution, step.member)))
+    return bool(execution.workspace.names(built_directory(execution, step.member)))
 
 
-def build_data(step: BuildData, execution: Work) -> Facts:
+def build_data(step: BuildData, execution: RecoveryExecution) -> StepFacts:
     directory = built_directory(execution, step.member)
-    if execution.place.names(directory):
-        for copy in _early_copies(execution):  # An unused copy would take disk space that the plan has not budgeted.
-            execution.place.discard(copy)
+    if execution.workspace.names(directory):
+        for copy in early_copy_paths(execution):  # An unused copy would take disk space that the plan has not budgeted.
+            execution.workspace.discard(copy)
         try:
-            return _proven(step, execution, directory)
+            return _verify_directory(step, execution, directory)
         except EtcdDrError:
-            execution.place.discard(directory)  # Left over from an interrupted run or an earlier source.
-    execution.once.restore(partial(_restore, step, execution))
-    return _proven(step, execution, directory)
+            execution.workspace.discard(directory)  # Left over from an interrupted run or an earlier source.
+    execution.shared_restore.restore(partial(_restore, step, execution))
+    return _verify_directory(step, execution, directory)
 
 
-def _restore(step: BuildData, execution: Work, database: Path | None) -> Path:
+def _restore(step: BuildData, execution: RecoveryExecution, database: Path | None) -> Path:
     """Build a member's data directory, and return the path of its database.
 
     If `database` is given, it is another member's restored database, which is reused.
     """
     directory = built_directory(execution, step.member)
-    request = RestoreOrder(
+    request = MemberRestoreRequest(
         source=source_file(execution),
         data_dir=directory,
         name=step.member,
         peer_urls=step.peer_urls,
         initial_cluster=step.initial_cluster,
         token=step.token,
-        bump_revision=_bump_of(execution.facts_of("fetch-snapshot", "fetch-survivor") or {}, step.bump_revision),
+        bump_revision=_effective_bump(execution.facts_of("fetch-snapshot", "fetch-survivor") or {}, step.bump_revision),
         skip_hash_check=True,  # The source was verified when it was fetched, and the result is verified separately.
         database=database,
-        may_link=not platform_named(execution.plan.platform).takes_built_files,
-        early_copies=_early_copies(execution) if database else (),
+        may_link=not get_platform(execution.plan.platform).uses_local_files,
+        early_copies=early_copy_paths(execution) if database else (),
     )
     cancellation = execution.context.cancellation
     execution.ports.tools.restorer.restore(request, server=_server_version(execution), cancellation=cancellation)
-    return directory / DATABASE
+    return directory / MEMBER_DATABASE_PATH
 
 
-def _proven(step: BuildData, execution: Work, directory: Path) -> Facts:
-    member_id, cluster_id = _identity(step, execution, directory / "member" / "wal")
-    database = directory / DATABASE
-    if execution.place.size_bytes(database) is None:
-        raise _failed(step, "the data directory has no database")
-    facts = execution.once.facts(database, execution.place, lambda: _proven_database(step, execution, database))
+def _verify_directory(step: BuildData, execution: RecoveryExecution, directory: Path) -> StepFacts:
+    member_id, cluster_id = _verify_wal_identity(step, execution, directory / "member" / "wal")
+    database = directory / MEMBER_DATABASE_PATH
+    if execution.workspace.size_bytes(database) is None:
+        raise _invalid_directory_error(step, "the data directory has no database")
+    facts = execution.shared_restore.verify_once(
+        database, execution.workspace, lambda: _verify_database(step, execution, database)
+    )
     return {"member_id": member_id, "cluster_id": cluster_id, **facts}
 
 
-def _proven_database(step: BuildData, execution: Work, database: Path) -> Facts:
+def _verify_database(step: BuildData, execution: RecoveryExecution, database: Path) -> StepFacts:
     """Check every page of a restored database, and compare its hash with the hash predicted from the source."""
     examination = boltdb.examine(database, live_keys=False, with_hash_kv=True)
     status = examination.status
     if status is None or not examination.is_intact:
-        raise _failed(step, "the database is damaged")
+        raise _invalid_directory_error(step, "the database is damaged")
     predicted = predicted_hash(execution)
     if predicted is not None and status.hash_kv is not None and status.hash_kv != predicted:
-        raise _failed(step, f"the database has hash (HashKV) {status.hash_kv}, but {predicted} was expected")
+        raise _invalid_directory_error(
+            step, f"the database has hash (HashKV) {status.hash_kv}, but {predicted} was expected"
+        )
     return {
         "hash": status.hash_kv.hash if status.hash_kv else None,
         "revision": status.current_revision,
@@ -152,15 +156,15 @@ def _proven_database(step: BuildData, execution: Work, database: Path) -> Facts:
     }
 
 
-def _identity(step: BuildData, execution: Work, wal_dir: Path) -> tuple[str, str]:
+def _verify_wal_identity(step: BuildData, execution: RecoveryExecution, wal_dir: Path) -> tuple[str, str]:
     """Return the member ID and cluster ID in the WAL. Raises VerificationFailed if they differ from the plan."""
-    first_wal = next((name for name in execution.place.names(wal_dir) if is_first_wal(name)), None)
+    first_wal = next((name for name in execution.workspace.names(wal_dir) if is_first_wal(name)), None)
     if first_wal is None:
-        raise _failed(step, "the data directory has no WAL file with a member ID")
+        raise _invalid_directory_error(step, "the data directory has no WAL file with a member ID")
     try:
-        identity = read_wal_identity(execution.place.read_head(wal_dir / first_wal, limit_bytes=HEAD_BYTES))
+        identity = read_wal_identity(execution.workspace.read_head(wal_dir / first_wal, limit_bytes=WAL_HEAD_BYTES))
     except WalUnreadable as error:
-        raise _failed(step, f"cannot read the member ID from the WAL: {error}") from error
+        raise _invalid_directory_error(step, f"cannot read the member ID from the WAL: {error}") from error
 
     member_id = f"{identity.member_id:x}"
     cluster_id = f"{identity.cluster_id:x}"
@@ -168,7 +172,7 @@ def _identity(step: BuildData, execution: Work, wal_dir: Path) -> tuple[str, str
     if expected is not None:
         planned_id = next((member.id for member in expected.members if member.name == step.member), "none")
         if member_id != planned_id or cluster_id != expected.cluster_id:
-            raise _failed(
+            raise _invalid_directory_error(
                 step,
                 f"the data belongs to member {member_id} of cluster {cluster_id}, but the plan expects member "
                 f"{planned_id} of cluster {expected.cluster_id}",
@@ -176,7 +180,7 @@ def _identity(step: BuildData, execution: Work, wal_dir: Path) -> tuple[str, str
     return member_id, cluster_id
 
 
-def _failed(step: BuildData, message: str) -> VerificationFailed:
+def _invalid_directory_error(step: BuildData, message: str) -> VerificationFailed:
     return VerificationFailed(
         message,
         subject=f"data directory built for {step.member}",
@@ -188,7 +192,7 @@ def _failed(step: BuildData, message: str) -> VerificationFailed:
     )
 
 
-def _whole(facts: Facts, name: str) -> int:
+def _integer_fact(facts: StepFacts, name: str) -> int:
     value = facts.get(name)
     if not isinstance(value, int):
         raise RecoveryError(
@@ -197,7 +201,9 @@ def _whole(facts: Facts, name: str) -> int:
     return value
 
 
-def place_from_store(step: PlaceData, node: FetchingNode, execution: Work, *, size_bytes: int) -> Facts:
+def install_from_store(
+    step: PlaceData, node: FetchingNode, execution: RecoveryExecution, *, size_bytes: int
+) -> StepFacts:
     """Try to install the data by having the node download the snapshot directly from the store.
 
     This only speeds up the transfer. The installed directory is identical to the locally verified directory. Return the
@@ -209,7 +215,7 @@ def place_from_store(step: PlaceData, node: FetchingNode, execution: Work, *, si
             "through": "exec",
             "why_no_job": "a Job cannot be used because the data comes from a surviving member, not from the store",
         }
-    if size_bytes < node.fetches_from_bytes:
+    if size_bytes < node.min_fetch_bytes:
         return {
             "through": "exec",
             "why_no_job": "a Job is not needed because the database is smaller than control_plane.pods.job_from_bytes",
@@ -217,7 +223,7 @@ def place_from_store(step: PlaceData, node: FetchingNode, execution: Work, *, si
     built = built_directory(execution, step.member)
     deadline = execution.limits.copy_deadline(size_bytes)
     try:
-        download = _download(fetch, execution, seconds=int(deadline))
+        download = _presign_download(fetch, execution, seconds=int(deadline))
         sent_bytes = node.place_fetched(built, download, recovery_id=execution.recovery_id, deadline=deadline)
     except Cancelled:
         raise
@@ -227,13 +233,13 @@ def place_from_store(step: PlaceData, node: FetchingNode, execution: Work, *, si
     return {} if sent_bytes is None else {"through": "job", "sent_bytes": sent_bytes}
 
 
-def _download(step: FetchSnapshot, execution: Work, *, seconds: int) -> Download:
+def _presign_download(step: FetchSnapshot, execution: RecoveryExecution, *, seconds: int) -> Download:
     """Return a presigned download of the snapshot that is valid for `seconds`.
 
     Raises StoreError or UnsupportedFormat if a node cannot download the snapshot directly.
     """
     archive = execution.archive()
-    manifest = _manifest(step, execution)
+    manifest = read_source_manifest(step, execution)
     store = archive.store
     key = archive.layout.data(manifest.snapshot_id)
     presigned = store.presign(key, seconds=seconds)

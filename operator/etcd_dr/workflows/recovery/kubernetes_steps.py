@@ -15,32 +15,32 @@ from functools import partial
 from typing import TypeVar
 
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.health.log_causes import log_end
-from etcd_dr.domain.left_behind import address_of
-from etcd_dr.domain.nodes.surroundings import closed_webhooks
+from etcd_dr.domain.health.log_causes import format_log_excerpt
+from etcd_dr.domain.nodes.environment import unavailable_webhooks_difference
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.journal import Facts
+from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.plan import API_SERVER
+from etcd_dr.domain.stale_state import parse_masterlease_address
 from etcd_dr.errors import ApiUnreachable, ConfigError, KubernetesError, MemberTimeout, NodeError, NodeFault
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.kubernetes import ApiServer
-from etcd_dr.workflows.recovery.work import NotYet, Work
+from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
 
-_LEADERS = ("kube-controller-manager", "kube-scheduler")
+_LEADER_ELECTED_COMPONENTS = ("kube-controller-manager", "kube-scheduler")
 _UNAUTHORIZED = 401
-_DROPPED_SECONDS = 20.0
-_KUBELET_ASKS_SECONDS = 8.0
+_DROPPED_PACKETS_TIMEOUT_SECONDS = 20.0
+_KUBELET_FAST_RETRY_SECONDS = 8.0
 """How long a newly started kubelet retries the API server every few seconds, before it backs off to 6 to 60 s."""
-_NOT_ETCD = "The problem is not in etcd, which has been verified and is serving requests."
-Answer = TypeVar("Answer")
+_ETCD_IS_HEALTHY_HINT = "The problem is not in etcd, which has been verified and is serving requests."
+ResultT = TypeVar("ResultT")
 
 
-class _NotAsked(Exception):
+class _ApiServerInaccessible(Exception):
     """A kube-apiserver cannot be accessed from this machine."""
 
 
 @dataclass(frozen=True, slots=True)
-class _Asked:
+class _ApiServerPoller:
     """Polls one node's kube-apiserver until a check passes or the monotonic time `expires_at` is reached.
 
     A server that still drops packets after `dropped_seconds` is considered inaccessible, because a server that is
@@ -49,72 +49,78 @@ class _Asked:
 
     node: str
     server: ApiServer
-    work: Work
-    ends_at: float
+    execution: RecoveryExecution
+    expires_at: float
     dropped_seconds: float
 
-    def until(self, look: Callable[[ApiServer], Answer]) -> Answer:
+    def poll(self, check: Callable[[ApiServer], ResultT]) -> ResultT:
         """Retry `check` while it raises `NotYet` or KubernetesError, and return its result.
 
         Raises NodeFault, with the tail of the server's log, on a timeout or certificate error. Raises
         `_ApiServerInaccessible` if the server drops packets or rejects the credentials.
         """
-        clock = self.work.context.clock
+        clock = self.execution.context.clock
         started_at = clock.monotonic()
 
-        def attempt() -> Answer:
+        def attempt() -> ResultT:
             try:
-                return look(self.server)
+                return check(self.server)
             except KubernetesError as error:
                 reason = error.context.get("reason") if isinstance(error, ApiUnreachable) else None
                 if reason == "dropped" and clock.monotonic() - started_at >= self.dropped_seconds:
-                    raise _NotAsked(f"{self.node}: {error.subject} is unreachable from this machine") from error
+                    raise _ApiServerInaccessible(
+                        f"{self.node}: {error.subject} is unreachable from this machine"
+                    ) from error
                 if error.context.get("status") == _UNAUTHORIZED:
                     renew = "to renew it, run `kubeadm certs renew admin.conf` on the node"
-                    raise _NotAsked(
+                    raise _ApiServerInaccessible(
                         f"{self.node}: the API server rejected the node's admin kubeconfig ({renew})"
                     ) from error
                 if reason == "certificate":
-                    raise self._fault(error.message) from error
-                raise NotYet(error.message) from error
+                    raise self._node_fault(error.message) from error
+                raise ConditionNotMet(error.message) from error
 
         try:
-            return self.work.retry(attempt, seconds=max(0.0, self.ends_at - started_at))
+            return self.execution.retry(attempt, seconds=max(0.0, self.expires_at - started_at))
         except MemberTimeout as error:
-            raise self._fault(error.message) from error
+            raise self._node_fault(error.message) from error
 
-    def _fault(self, message: str) -> NodeFault:
+    def _node_fault(self, message: str) -> NodeFault:
         try:
-            log = self.work.node(self.node).writer_log(API_SERVER, deadline=self.work.limits.node_deadline)
+            log = self.execution.node(self.node).writer_log(API_SERVER, deadline=self.execution.limits.node_deadline)
         except NodeError:
             log = ()
-        webhook_hint = _closed_webhooks(self).get("closed_webhooks") if "webhook" in message else None
+        webhook_hint = _check_webhooks(self).get("closed_webhooks") if "webhook" in message else None
         advice = webhook_hint or hint("Diagnose the node:", ShellCommand(f"etcd-dr doctor --node {self.node}"))
         return NodeFault(
             message,
             subject=self.node,
-            next_step=hint(_NOT_ETCD, str(advice), log_end(log).lstrip("\n")),
+            next_step=hint(_ETCD_IS_HEALTHY_HINT, str(advice), format_log_excerpt(log).lstrip("\n")),
             context={"log": "\n".join(log[-8:])},
         )
 
 
 @contextmanager
-def _api_server(
-    node: str, execution: Work, *, seconds: float, dropped_seconds: float = _DROPPED_SECONDS
-) -> Iterator[_Asked]:
+def _open_api_server(
+    node: str,
+    execution: RecoveryExecution,
+    *,
+    seconds: float,
+    dropped_seconds: float = _DROPPED_PACKETS_TIMEOUT_SECONDS,
+) -> Iterator[_ApiServerPoller]:
     """Connect to a node's kube-apiserver. Raises `_ApiServerInaccessible` if there is no usable kubeconfig."""
     access = execution.node(node).api_access(deadline=execution.limits.node_deadline)
     if access is None or execution.ports.kubernetes is None:
-        raise _NotAsked(f"{node}: the node has no kube-apiserver or no admin kubeconfig")
+        raise _ApiServerInaccessible(f"{node}: the node has no kube-apiserver or no admin kubeconfig")
     try:
         connection = execution.ports.kubernetes(access)
     except ConfigError as error:
-        raise _NotAsked(f"{node}: {error}") from error
+        raise _ApiServerInaccessible(f"{node}: {error}") from error
     with closing(connection) as server:
-        yield _Asked(node, server, execution, execution.context.clock.monotonic() + seconds, dropped_seconds)
+        yield _ApiServerPoller(node, server, execution, execution.context.clock.monotonic() + seconds, dropped_seconds)
 
 
-def start_ahead(step: steps.StartAhead, execution: Work) -> Facts:
+def start_first_node(step: steps.StartFirstApiServer, execution: RecoveryExecution) -> StepFacts:
     """Start the control plane on one node before the others, and wait until a test pod has run.
 
     Node errors and timeouts are recorded in the journal but do not fail the step.
@@ -128,24 +134,26 @@ def start_ahead(step: steps.StartAhead, execution: Work) -> Facts:
     expires_at = clock.monotonic() + step.deadline_seconds
     try:
         node.start_writers(recovery_id=execution.recovery_id, deadline=step.deadline_seconds)
-        with _api_server(step.node, execution, seconds=expires_at - clock.monotonic(), dropped_seconds=0) as poller:
+        with _open_api_server(
+            step.node, execution, seconds=expires_at - clock.monotonic(), dropped_seconds=0
+        ) as poller:
             node.restart_kubelet(deadline=step.deadline_seconds)
             restarted_at = clock.monotonic()
             # Any response is enough, because authorization works before all readiness checks pass.
-            poller.until(lambda server: server.unready(deadline=execution.limits.call_deadline))
-            if clock.monotonic() - restarted_at > _KUBELET_ASKS_SECONDS:
+            poller.poll(lambda server: server.failing_ready_checks(deadline=execution.limits.call_deadline))
+            if clock.monotonic() - restarted_at > _KUBELET_FAST_RETRY_SECONDS:
                 node.restart_kubelet(deadline=step.deadline_seconds)
-            released = poller.until(lambda server: _end_leases(server, execution))
+            released = poller.poll(lambda server: _release_stale_leases(server, execution))
             writers = node.lift_fence(recovery_id=execution.recovery_id, deadline=step.deadline_seconds)
             facts = {"writers": ", ".join(writers), "ended_leases": ", ".join(released), "asked": step.node}
-            return facts | _try_out(poller)
-    except _NotAsked as reason:
+            return facts | _run_test_pod(poller)
+    except _ApiServerInaccessible as reason:
         return {"not_asked": str(reason)}
     except NodeError as error:
         return {"gave_up": error.message}
 
 
-def restart_kubelet(step: steps.RestartKubelet, execution: Work) -> Facts:
+def restart_kubelet(step: steps.RestartKubelet, execution: RecoveryExecution) -> StepFacts:
     """Restart the node's kubelet.
 
     A failed restart is only logged, because another supervisor may manage the kubelet.
@@ -162,13 +170,13 @@ def restart_kubelet(step: steps.RestartKubelet, execution: Work) -> Facts:
         return {"restarted": False, "why": error.message}
 
 
-def remove_addresses(step: steps.RemoveAddresses, execution: Work) -> Facts:
+def remove_addresses(step: steps.RemoveAddresses, execution: RecoveryExecution) -> StepFacts:
     """Delete the API server address keys that have not been updated since the restore."""
     restored_revision = _restored_revision(execution)
     limits = execution.limits
     removed = []
     with execution.admin(step.endpoint) as admin:
-        for key in filter(address_of, step.keys):
+        for key in filter(parse_masterlease_address, step.keys):
             raw_key = key.encode()
             versions = execution.retry(partial(admin.sample_keys, [raw_key], deadline=limits.call_deadline))
             revision = KeyVersion.parse(versions[raw_key]).revision if versions.get(raw_key) is not None else 0
@@ -179,51 +187,51 @@ def remove_addresses(step: steps.RemoveAddresses, execution: Work) -> Facts:
     return {"removed": ", ".join(removed)}
 
 
-def await_api_server(step: steps.AwaitApiServer, execution: Work) -> Facts:
+def await_api_server(step: steps.AwaitApiServer, execution: RecoveryExecution) -> StepFacts:
     """Wait until the node's API server is ready, then release stale leader election leases."""
     try:
-        with _api_server(step.node, execution, seconds=step.deadline_seconds) as poller:
-            released = poller.until(lambda server: _when_ready(server, work=execution))
-    except _NotAsked as reason:
+        with _open_api_server(step.node, execution, seconds=step.deadline_seconds) as poller:
+            released = poller.poll(lambda server: _release_leases_if_ready(server, execution=execution))
+    except _ApiServerInaccessible as reason:
         return {"not_asked": str(reason)}
     return {"ended_leases": ", ".join(released)}
 
 
-def _when_ready(server: ApiServer, *, work: Work) -> list[str]:
+def _release_leases_if_ready(server: ApiServer, *, execution: RecoveryExecution) -> list[str]:
     """Release stale leader election leases. Raises `NotYet` if the API server is not ready."""
-    failed = server.unready(deadline=work.limits.call_deadline)
+    failed = server.failing_ready_checks(deadline=execution.limits.call_deadline)
     if failed:
-        raise NotYet(f"{API_SERVER} is not ready: {', '.join(failed[:5])}")
-    return _end_leases(server, work)
+        raise ConditionNotMet(f"{API_SERVER} is not ready: {', '.join(failed[:5])}")
+    return _release_stale_leases(server, execution)
 
 
-def verify_kubernetes(step: steps.VerifyKubernetes, execution: Work) -> Facts:
+def verify_kubernetes(step: steps.VerifyKubernetes, execution: RecoveryExecution) -> StepFacts:
     """Run a test pod, unless an earlier step already has a test result."""
     earlier_facts = execution.facts_of("start-ahead") or {}
     if earlier_facts.get("pod_ran_at") or earlier_facts.get("pod_refused"):
         return {name: value for name, value in earlier_facts.items() if name.startswith("pod_") or name == "asked"}
-    return _ask_one_of(step, execution, _try_out)
+    return _query_any_api_server(step, execution, _run_test_pod)
 
 
-def _try_out(poller: _Asked) -> Facts:
-    execution = poller.work
+def _run_test_pod(poller: _ApiServerPoller) -> StepFacts:
+    execution = poller.execution
     name = f"etcd-dr-{execution.recovery_id.lower()}"
     limits = execution.limits
 
-    def advance_test(server: ApiServer) -> Facts:
-        trial = server.try_out(name, deadline=limits.call_deadline)
+    def advance_test(server: ApiServer) -> StepFacts:
+        trial = server.advance_trial(name, deadline=limits.call_deadline)
         if trial.missing:
-            raise NotYet(trial.missing)
-        if trial.refused:
-            return {"pod_refused": trial.refused}
+            raise ConditionNotMet(trial.missing)
+        if trial.rejection:
+            return {"pod_refused": trial.rejection}
         return {"pod_ran_on": trial.node, "pod_ran_at": execution.context.clock.now().isoformat()}
 
-    facts = poller.until(advance_test)
-    poller.until(lambda server: server.end_trial(name, deadline=limits.change_deadline))
+    facts = poller.poll(advance_test)
+    poller.poll(lambda server: server.delete_trial(name, deadline=limits.change_deadline))
     return facts
 
 
-def await_nodes(step: steps.AwaitNodes, execution: Work) -> Facts:
+def await_nodes(step: steps.AwaitNodes, execution: RecoveryExecution) -> StepFacts:
     """Wait until the control-plane nodes are ready and are endpoints of the `kubernetes` Service.
 
     The result lists any nodes whose kubelets have not reported since the restore.
@@ -231,21 +239,25 @@ def await_nodes(step: steps.AwaitNodes, execution: Work) -> Facts:
     restored_revision = _restored_revision(execution)
     deadline = execution.limits.call_deadline
 
-    def check(server: ApiServer) -> Facts:
-        problems = server.lacking(since=restored_revision, deadline=deadline)
+    def check(server: ApiServer) -> StepFacts:
+        problems = server.control_plane_problems(since=restored_revision, deadline=deadline)
         if problems:
-            raise NotYet("; ".join(problems))
-        return {"silent_nodes": ", ".join(server.silent_nodes(since=restored_revision, deadline=deadline)) or None}
+            raise ConditionNotMet("; ".join(problems))
+        return {
+            "silent_nodes": ", ".join(server.unresponsive_nodes(since=restored_revision, deadline=deadline)) or None
+        }
 
-    def query(poller: _Asked) -> Facts:
-        return poller.until(check) | _closed_webhooks(poller)
+    def query(poller: _ApiServerPoller) -> StepFacts:
+        return poller.poll(check) | _check_webhooks(poller)
 
-    return _ask_one_of(step, execution, query)
+    return _query_any_api_server(step, execution, query)
 
 
-def _ask_one_of(
-    step: steps.VerifyKubernetes | steps.AwaitNodes, execution: Work, query: Callable[[_Asked], Facts]
-) -> Facts:
+def _query_any_api_server(
+    step: steps.VerifyKubernetes | steps.AwaitNodes,
+    execution: RecoveryExecution,
+    query: Callable[[_ApiServerPoller], StepFacts],
+) -> StepFacts:
     """Run `query` on the first accessible API server, skipping servers that an earlier step could not access."""
     reasons = []
     for node in step.nodes:
@@ -255,46 +267,46 @@ def _ask_one_of(
             reasons.append(earlier_reason)
             continue
         try:
-            with _api_server(node, execution, seconds=step.deadline_seconds) as poller:
+            with _open_api_server(node, execution, seconds=step.deadline_seconds) as poller:
                 return query(poller) | {"asked": node}
-        except _NotAsked as reason:
+        except _ApiServerInaccessible as reason:
             reasons.append(str(reason))
     return {"not_asked": "; ".join(dict.fromkeys(reasons))}
 
 
-def _end_leases(server: ApiServer, work: Work) -> list[str]:
+def _release_stale_leases(server: ApiServer, execution: RecoveryExecution) -> list[str]:
     """Release the restored leader election leases, and return the names of their components.
 
     This is safe because the recovery has stopped the lease holders.
     """
-    restored_revision = _restored_revision(work)
-    limits = work.limits
+    restored_revision = _restored_revision(execution)
+    limits = execution.limits
     released = []
-    for component in _LEADERS:
-        lease = server.lead(component, deadline=limits.call_deadline)
+    for component in _LEADER_ELECTED_COMPONENTS:
+        lease = server.leader_lease(component, deadline=limits.call_deadline)
         if (
             lease is not None
             and lease.revision <= restored_revision
-            and server.end_lead(lease, deadline=limits.change_deadline)
+            and server.release_leader_lease(lease, deadline=limits.change_deadline)
         ):
             released.append(component)
     return released
 
 
-def _restored_revision(execution: Work) -> int:
+def _restored_revision(execution: RecoveryExecution) -> int:
     """Return the new cluster's initial revision, or 0 if the recovery did not create a new cluster."""
     verified = execution.facts_of("verify-cluster") if execution.plan.expected is not None else None
     revision = (verified or {}).get("current_revision")
     return revision if isinstance(revision, int) else 0
 
 
-def _closed_webhooks(poller: _Asked) -> Facts:
+def _check_webhooks(poller: _ApiServerPoller) -> StepFacts:
     """Return advice about unavailable admission webhooks that block requests. API errors are ignored."""
     try:
-        webhooks = poller.server.closed_webhooks(deadline=poller.work.limits.change_deadline)
+        webhooks = poller.server.unavailable_webhooks(deadline=poller.execution.limits.change_deadline)
     except KubernetesError:
         return {}
     if not webhooks:
         return {}
-    difference = closed_webhooks(webhooks)
+    difference = unavailable_webhooks_difference(webhooks)
     return {"closed_webhooks": hint(f"{difference.summary[:1].upper()}{difference.summary[1:]}.", difference.after)}

@@ -15,42 +15,50 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import ClassVar
 
-from etcd_dr.domain.cluster import DEFAULT_QUOTA_BYTES, NEARLY_FULL, Alarm, Member, MemberStatus, id_text, parse_id_text
+from etcd_dr.domain.cluster import (
+    DEFAULT_QUOTA_BYTES,
+    NEARLY_FULL_RATIO,
+    Alarm,
+    Member,
+    MemberStatus,
+    format_etcd_id,
+    parse_etcd_id,
+)
 from etcd_dr.domain.nodes.talos import ETCD_SPEC, etcd_quota_bytes
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.journal import Facts
-from etcd_dr.domain.text import for_count
+from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.text import singular_or_plural
 from etcd_dr.errors import AccessDenied, EtcdError, NodeFault, RecoveryError, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause
-from etcd_dr.ports.control_plane import TalosActor
+from etcd_dr.ports.control_plane import TalosAdmin
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.workflows.pinning import pin_by_name
-from etcd_dr.workflows.recovery.node_steps import has_ended, look_if_ended
-from etcd_dr.workflows.recovery.talos_steps import has_failed, is_serving, look_at_node, service_text
-from etcd_dr.workflows.recovery.work import NotYet, RecoveryLimits, Work
+from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution, RecoveryLimits
+from etcd_dr.workflows.recovery.node_steps import etcd_exited_error, inspect_if_exited
+from etcd_dr.workflows.recovery.talos_steps import describe_etcd_service, has_failed, inspect_talos_node, is_serving
 
-PASSES = ("unhealthy", "not-ready", "id-removed", "exists", "not-found", "not-learner")
+RETRYABLE_MEMBERSHIP_REASONS = ("unhealthy", "not-ready", "id-removed", "exists", "not-found", "not-learner")
 """Error reasons after which a membership change is retried with a fresh member list.
 
 The first three mean that etcd is not ready. The last three mean that the change is already applied, which happens if a
 request interrupted by a leader election commits after the list was read.
 """
-_START_AGAIN_EVERY = 3.0
-_STARTS_AGAIN = 5
-_QUIET_LOOKS = 4
-_MOST_LOOKS = 2400  # Ten minutes at the default poll interval.
-_NOT_FULL: Facts = {"skipped": "the database is within its quota, and there is no NOSPACE alarm"}
+_RESTART_INTERVAL_SECONDS = 3.0
+_MAX_RESTARTS = 5
+_REQUIRED_STABLE_POLLS = 4
+_MAX_COMPACTION_POLLS = 2400  # Ten minutes at the default poll interval.
+_SKIPPED_WITHIN_QUOTA: StepFacts = {"skipped": "the database is within its quota, and there is no NOSPACE alarm"}
 
 
 @dataclass(frozen=True, slots=True)
-class _ByEtcd:
+class _EtcdApiMemberClient:
     """Accesses a member through the etcd API, using a separate admin connection for changes.
 
     Methods raise the same errors as `EtcdMember`.
     """
 
-    work: Work
+    execution: RecoveryExecution
     member: EtcdMember
     disarms_all_at_once: ClassVar[bool] = False
     """Whether `disarm` ignores its argument and clears every alarm in the cluster."""
@@ -64,14 +72,14 @@ class _ByEtcd:
 
     def serving(self) -> MemberStatus:
         """Return the member's status. Raises EtcdError if a voting member cannot serve a linearizable read."""
-        deadline = self.work.limits.call_deadline
+        deadline = self.execution.limits.call_deadline
         status = self.member.status(deadline=deadline)
         if not status.is_learner:
             self.member.read(linearizable=True, deadline=deadline)
         return status
 
     def members(self) -> tuple[Member, ...]:
-        return self.member.member_list(linearizable=True, deadline=self.work.limits.call_deadline).members
+        return self.member.member_list(linearizable=True, deadline=self.execution.limits.call_deadline).members
 
     def has_quorum(self) -> bool:
         """Return whether the member has quorum in the cluster being recovered.
@@ -79,40 +87,40 @@ class _ByEtcd:
         Return False if it has quorum in a different cluster, such as one that its node bootstrapped separately. Raises
         EtcdError if it has no quorum.
         """
-        deadline = self.work.limits.call_deadline
-        cluster_id = self.work.cluster_id
+        deadline = self.execution.limits.call_deadline
+        cluster_id = self.execution.cluster_id
         self.member.read(linearizable=True, deadline=deadline)
         return cluster_id in (None, self.member.status(deadline=deadline).cluster_id)
 
     def alarms(self) -> tuple[Alarm, ...]:
-        return self.member.alarms(deadline=self.work.limits.change_deadline)
+        return self.member.alarms(deadline=self.execution.limits.change_deadline)
 
     def disarm(self, alarms: Sequence[Alarm]) -> None:
-        with self.work.admin(self.place) as admin:
+        with self.execution.admin(self.place) as admin:
             for alarm in alarms:
-                admin.disarm(alarm, deadline=self.work.limits.change_deadline)
+                admin.disarm(alarm, deadline=self.execution.limits.change_deadline)
 
     def remove(self, member_id: int) -> None:
-        with self.work.admin(self.place) as admin:
-            admin.remove_member(member_id, deadline=self.work.limits.change_deadline)
+        with self.execution.admin(self.place) as admin:
+            admin.remove_member(member_id, deadline=self.execution.limits.change_deadline)
 
     def pin(self, name: str) -> int | None:
         """Send all later requests to the member with this name, and return its ID."""
-        return pin_by_name(self.member, name, deadline=self.work.limits.call_deadline)
+        return pin_by_name(self.member, name, deadline=self.execution.limits.call_deadline)
 
     def defragment(self, member_id: int | None, *, deadline: float) -> None:
-        with self.work.admin(self.place) as admin:
+        with self.execution.admin(self.place) as admin:
             admin.pin(member_id)
             admin.defragment(deadline=deadline)
 
 
 @dataclass(frozen=True, slots=True)
-class _ByNode:
+class _TalosApiMemberClient:
     """Accesses a member through the Talos API, which requires the os:operator role and does not report cluster IDs."""
 
-    work: Work
+    execution: RecoveryExecution
     place: str
-    node: TalosActor
+    node: TalosAdmin
     disarms_all_at_once: ClassVar[bool] = True
 
     def status(self, *, deadline: float) -> MemberStatus:
@@ -120,10 +128,10 @@ class _ByNode:
 
     def serving(self) -> MemberStatus:
         """Return the member's status. Raises `NotYet` if it is not serving, and NodeFault if it failed to join."""
-        talos = look_at_node(self.work, self.place)
+        talos = inspect_talos_node(self.execution, self.place)
         if has_failed(talos):
             raise NodeFault(
-                f"etcd failed to join the cluster: {talos.etcd.text}",
+                f"etcd failed to join the cluster: {talos.etcd.latest_event_message}",
                 subject=self.place,
                 next_step=hint(
                     "Talos gives up joining the etcd cluster after 30 minutes. To make it try again, reboot the node:",
@@ -133,30 +141,30 @@ class _ByNode:
                     "blocks further attempts. To check for such an entry, run:",
                     ShellCommand("etcd-dr doctor"),
                 ),
-                context={"service_text": talos.etcd.text},
+                context={"service_text": talos.etcd.latest_event_message},
             )
         if talos.etcd.state != "Running":
-            raise NotYet(f"{self.place}: {service_text(talos)}")
-        status = self.status(deadline=self.work.limits.call_deadline)
-        if not status.is_learner and not is_serving(self.work, self.place, talos):
-            raise NotYet(f"{self.place}: {service_text(talos)}")
+            raise ConditionNotMet(f"{self.place}: {describe_etcd_service(talos)}")
+        status = self.status(deadline=self.execution.limits.call_deadline)
+        if not status.is_learner and not is_serving(self.execution, self.place, talos):
+            raise ConditionNotMet(f"{self.place}: {describe_etcd_service(talos)}")
         return status
 
     def members(self) -> tuple[Member, ...]:
         """Return the member list from the node's local etcd. The read requires quorum."""
-        return self.node.etcd_members(local=True, deadline=self.work.limits.call_deadline)
+        return self.node.etcd_members(local=True, deadline=self.execution.limits.call_deadline)
 
     def has_quorum(self) -> bool:
         return bool(self.members())
 
     def alarms(self) -> tuple[Alarm, ...]:
-        return self.node.etcd_alarms(deadline=self.work.limits.change_deadline)
+        return self.node.etcd_alarms(deadline=self.execution.limits.change_deadline)
 
     def disarm(self, alarms: Sequence[Alarm]) -> None:  # noqa: ARG002 - Talos can only disarm all alarms
-        self.node.disarm_alarms(deadline=self.work.limits.change_deadline)
+        self.node.disarm_alarms(deadline=self.execution.limits.change_deadline)
 
     def remove(self, member_id: int) -> None:
-        self.node.remove_member(member_id, deadline=self.work.limits.change_deadline)
+        self.node.remove_member(member_id, deadline=self.execution.limits.change_deadline)
 
     def pin(self, name: str) -> int | None:  # noqa: ARG002 - a node has only one member
         return None
@@ -165,31 +173,31 @@ class _ByNode:
         self.node.defragment(deadline=deadline)
 
 
-MemberAccess = _ByEtcd | _ByNode
+RecoveryMemberClient = _EtcdApiMemberClient | _TalosApiMemberClient
 """A client for one etcd member. Methods without a `deadline` parameter use the recovery's timeouts."""
 
 
 @contextmanager
-def member_at(address: str, step: steps.MemberStep, execution: Work) -> Iterator[MemberAccess]:
+def open_member(address: str, step: steps.MemberStep, execution: RecoveryExecution) -> Iterator[RecoveryMemberClient]:
     """Yield a client for the member at an etcd endpoint or Talos node, without sending a request."""
-    if step.through_nodes:
+    if step.uses_machine_api:
         with execution.talos(address) as node:
-            yield _ByNode(execution, address, node)
+            yield _TalosApiMemberClient(execution, address, node)
     else:
         with execution.member(address) as member:
-            yield _ByEtcd(execution, member)
+            yield _EtcdApiMemberClient(execution, member)
 
 
 @contextmanager
-def member_with_quorum(step: steps.MemberStep, execution: Work) -> Iterator[MemberAccess]:
+def open_member_with_quorum(step: steps.MemberStep, execution: RecoveryExecution) -> Iterator[RecoveryMemberClient]:
     """Yield a client for the first member that has quorum in the cluster being recovered.
 
     The step's addresses are tried, or all configured endpoints if it has none. If all fail, the last error is raised,
     except that AccessDenied takes precedence because it is more useful to the user.
     """
     failure: EtcdError | None = None
-    for address in step.places or execution.ports.connector.endpoints:
-        with member_at(address, step, execution) as member:
+    for address in step.contact_points or execution.ports.connector.endpoints:
+        with open_member(address, step, execution) as member:
             try:
                 if not member.has_quorum():
                     continue
@@ -200,33 +208,33 @@ def member_with_quorum(step: steps.MemberStep, execution: Work) -> Iterator[Memb
             yield member
             return
     raise failure or RecoveryError(
-        f"none of the configured endpoints belongs to etcd cluster {id_text(execution.cluster_id or 0)}",
+        f"none of the configured endpoints belongs to etcd cluster {format_etcd_id(execution.cluster_id or 0)}",
         subject=execution.plan.cluster,
         next_step=hint("Check which cluster responds at each endpoint:", ShellCommand("etcd-dr members")),
     )
 
 
-def remove_member(step: steps.RemoveMember, execution: Work) -> Facts:
+def remove_member(step: steps.RemoveMember, execution: RecoveryExecution) -> StepFacts:
     """Remove the member from the cluster if it is still in the member list."""
-    member_id = parse_id_text(step.member_id)
+    member_id = parse_etcd_id(step.member_id)
     if member_id is None:
         raise RecoveryError(f"{step.member_id!r} is not a valid member ID", subject=execution.recovery_id)
-    was_listed = _remove(step, execution, lambda member: member.id == member_id)
-    facts: Facts = {"was_there": was_listed}
-    if step.through_nodes:
+    was_listed = _remove_matching(step, execution, lambda member: member.id == member_id)
+    facts: StepFacts = {"was_there": was_listed}
+    if step.uses_machine_api:
         facts["was_listed"] = was_listed  # Programs that read Talos recovery journals rely on this key.
     return facts
 
 
-def update_peer_urls(step: steps.UpdatePeerUrls, execution: Work) -> Facts:
+def update_peer_urls(step: steps.UpdatePeerUrls, execution: RecoveryExecution) -> StepFacts:
     """Update the member's peer URLs, unless they are already correct."""
-    member_id = parse_id_text(step.member_id)
+    member_id = parse_etcd_id(step.member_id)
 
-    def update() -> Facts:
-        with member_with_quorum(step, execution) as client:
+    def update() -> StepFacts:
+        with open_member_with_quorum(step, execution) as client:
             existing = next((member for member in client.members() if member.id == member_id), None)
             if existing is None:
-                raise _not_listed(step.member, execution)
+                raise _not_listed_error(step.member, execution)
             if not _has_urls(existing, step.peer_urls):
                 with execution.admin(client.place) as admin:
                     admin.update_member(existing.id, step.peer_urls, deadline=execution.limits.change_deadline)
@@ -235,18 +243,18 @@ def update_peer_urls(step: steps.UpdatePeerUrls, execution: Work) -> Facts:
     return execution.retry(update)
 
 
-def add_learner(step: steps.AddLearner, execution: Work) -> Facts:
+def add_learner(step: steps.AddLearner, execution: RecoveryExecution) -> StepFacts:
     """Add a learner unless it already exists. Raises RecoveryError if a voting member has the same peer URLs.
 
     A voter that lost its data must never rejoin with its old ID, because it could contradict its earlier votes.
     """
 
-    def add() -> Facts:
-        with member_with_quorum(step, execution) as client:
-            existing = _listed(client, step.peer_urls)
+    def add() -> StepFacts:
+        with open_member_with_quorum(step, execution) as client:
+            existing = _find_by_peer_urls(client, step.peer_urls)
             if existing is not None and not existing.is_learner:
                 raise RecoveryError(
-                    f"cannot add the learner because voting member {existing.label} ({id_text(existing.id)}) "
+                    f"cannot add the learner because voting member {existing.label} ({format_etcd_id(existing.id)}) "
                     "already uses its peer URLs",
                     subject=execution.plan.cluster,
                     next_step=hint(
@@ -257,20 +265,24 @@ def add_learner(step: steps.AddLearner, execution: Work) -> Facts:
                     ),
                 )
             if existing is not None:
-                return {"member_id": id_text(existing.id), "was_there": True}
+                return {"member_id": format_etcd_id(existing.id), "was_there": True}
             with execution.admin(client.place) as admin:
                 member = admin.add_learner(step.peer_urls, deadline=execution.limits.change_deadline)
-            return {"member_id": id_text(member.id), "was_there": False}
+            return {"member_id": format_etcd_id(member.id), "was_there": False}
 
-    return execution.retry(add, refusals=PASSES)
+    return execution.retry(add, retryable_reasons=RETRYABLE_MEMBERSHIP_REASONS)
 
 
-def remove_learner(step: steps.AddLearner, execution: Work) -> Facts:
+def remove_learner(step: steps.AddLearner, execution: RecoveryExecution) -> StepFacts:
     """Remove the learner that the step added, unless it has since become a voting member."""
-    return {"removed": _remove(step, execution, lambda member: member.is_learner and _has_urls(member, step.peer_urls))}
+    return {
+        "removed": _remove_matching(
+            step, execution, lambda member: member.is_learner and _has_urls(member, step.peer_urls)
+        )
+    }
 
 
-def promote_learner(step: steps.PromoteLearner, execution: Work) -> Facts:
+def promote_learner(step: steps.PromoteLearner, execution: RecoveryExecution) -> StepFacts:
     """Promote the learner once it is running and has caught up with the leader.
 
     The leader checks only replication progress, even if the learner has exited (server.go, isLearnerReady). Promoting a
@@ -278,21 +290,21 @@ def promote_learner(step: steps.PromoteLearner, execution: Work) -> Facts:
     """
     joining = _JoiningProcess(step, execution)
 
-    def promote() -> Facts:
-        with member_with_quorum(step, execution) as client:
-            member = _listed(client, step.peer_urls)
+    def promote() -> StepFacts:
+        with open_member_with_quorum(step, execution) as client:
+            member = _find_by_peer_urls(client, step.peer_urls)
             if member is None:
-                raise _not_listed(step.member, execution)
+                raise _not_listed_error(step.member, execution)
             if member.is_learner:
-                joining.demand_running()
-                with execution.admin(_leader_of(client, execution)) as admin:
+                joining.ensure_running()
+                with execution.admin(_find_leader_endpoint(client, execution)) as admin:
                     admin.promote(member.id, deadline=execution.limits.change_deadline)
-            return {"member_id": id_text(member.id)}
+            return {"member_id": format_etcd_id(member.id)}
 
-    return execution.retry(promote, refusals=PASSES, seconds=step.deadline_seconds)
+    return execution.retry(promote, retryable_reasons=RETRYABLE_MEMBERSHIP_REASONS, seconds=step.deadline_seconds)
 
 
-def _leader_of(client: MemberAccess, execution: Work) -> str:
+def _find_leader_endpoint(client: RecoveryMemberClient, execution: RecoveryExecution) -> str:
     """Return the leader's configured endpoint, or the client's endpoint if the leader cannot be found.
 
     A follower forwards a promotion without the client certificate's identity, and older releases forward no credentials
@@ -307,9 +319,9 @@ def _leader_of(client: MemberAccess, execution: Work) -> str:
     return client.place
 
 
-def remove_promoted(step: steps.PromoteLearner, execution: Work) -> Facts:
+def remove_promoted(step: steps.PromoteLearner, execution: RecoveryExecution) -> StepFacts:
     """Remove the promoted member, because the abort is about to revert its data directory."""
-    return {"removed": _remove(step, execution, lambda member: _has_urls(member, step.peer_urls))}
+    return {"removed": _remove_matching(step, execution, lambda member: _has_urls(member, step.peer_urls))}
 
 
 class _JoiningProcess:
@@ -319,47 +331,47 @@ class _JoiningProcess:
     that peer has not applied the addition yet (server/etcdserver/bootstrap.go). Not every service manager restarts it.
     """
 
-    def __init__(self, step: steps.PromoteLearner, work: Work) -> None:
-        self._work = work
-        earlier_steps = itertools.takewhile(lambda planned: planned.id != step.id, work.plan.steps)
+    def __init__(self, step: steps.PromoteLearner, execution: RecoveryExecution) -> None:
+        self._execution = execution
+        earlier_steps = itertools.takewhile(lambda planned: planned.id != step.id, execution.plan.steps)
         starts = [
             earlier
             for earlier in earlier_steps
             if isinstance(earlier, steps.StartEtcd) and step.member in (earlier.joins or {})
         ]
-        self._start = starts[-1] if starts else None
-        self._again = 0
-        self._next_start = work.context.clock.monotonic() + _START_AGAIN_EVERY
+        self._start_step = starts[-1] if starts else None
+        self._restarts = 0
+        self._next_restart_at = execution.context.clock.monotonic() + _RESTART_INTERVAL_SECONDS
 
-    def demand_running(self) -> None:
+    def ensure_running(self) -> None:
         """Raise `NotYet` if etcd has exited, and restart it if the restart interval has passed.
 
         Raises NodeFault after too many restarts. If the node cannot be inspected, etcd is assumed to be running.
         """
-        execution = self._work
-        start = self._start
-        node_state = look_if_ended(start.node, execution) if start is not None else None
+        execution = self._execution
+        start = self._start_step
+        node_state = inspect_if_exited(start.node, execution) if start is not None else None
         if start is None or node_state is None:
             return
         clock = execution.context.clock
         deadline = execution.limits.node_deadline
-        if clock.monotonic() >= self._next_start:
-            if self._again == _STARTS_AGAIN:
-                message = f"etcd failed to join the cluster after {1 + self._again} attempts, and exited each time"
-                raise has_ended(
+        if clock.monotonic() >= self._next_restart_at:
+            if self._restarts == _MAX_RESTARTS:
+                message = f"etcd failed to join the cluster after {1 + self._restarts} attempts, and exited each time"
+                raise etcd_exited_error(
                     message,
                     node_state,
                     next_step="Fix the problem that prevents etcd from starting, then resume the recovery.",
                 )
-            self._again += 1
+            self._restarts += 1
             execution.node(start.node).start_etcd(
                 recovery_id=execution.recovery_id, joins=start.joins, deadline=deadline
             )
-            self._next_start = clock.monotonic() + _START_AGAIN_EVERY
-        raise NotYet(f"{start.node}: the joining member exited and is being restarted")
+            self._next_restart_at = clock.monotonic() + _RESTART_INTERVAL_SECONDS
+        raise ConditionNotMet(f"{start.node}: the joining member exited and is being restarted")
 
 
-def _listed(client: MemberAccess, peer_urls: Sequence[str]) -> Member | None:
+def _find_by_peer_urls(client: RecoveryMemberClient, peer_urls: Sequence[str]) -> Member | None:
     return next((member for member in client.members() if _has_urls(member, peer_urls)), None)
 
 
@@ -367,38 +379,38 @@ def _has_urls(member: Member, peer_urls: Sequence[str]) -> bool:
     return set(member.peer_urls) == set(peer_urls)
 
 
-def _not_listed(name: str, execution: Work) -> RecoveryError:
+def _not_listed_error(name: str, execution: RecoveryExecution) -> RecoveryError:
     return RecoveryError(f"member {name} is no longer in the member list", subject=execution.plan.cluster)
 
 
-def _remove(step: steps.MemberStep, execution: Work, matches: Callable[[Member], bool]) -> bool:
+def _remove_matching(step: steps.MemberStep, execution: RecoveryExecution, matches: Callable[[Member], bool]) -> bool:
     """Remove the matching members, and return whether any were found."""
     was_listed = False
 
     def remove() -> None:
         nonlocal was_listed
-        with member_with_quorum(step, execution) as client:
+        with open_member_with_quorum(step, execution) as client:
             for member in filter(matches, client.members()):
                 was_listed = True
                 client.remove(member.id)
 
-    execution.retry(remove, refusals=PASSES)
+    execution.retry(remove, retryable_reasons=RETRYABLE_MEMBERSHIP_REASONS)
     return was_listed
 
 
-def compact_history(step: steps.CompactHistory, execution: Work) -> Facts:
+def compact_history(step: steps.CompactHistory, execution: RecoveryExecution) -> StepFacts:
     """Compact the history up to the current revision, if the etcd API is configured."""
-    etcd_execution = execution.through_etcd()
+    etcd_execution = execution.using_etcd_api()
     if etcd_execution is None:
         return {
             "was_compacted": False,
             "why": "no etcd client certificates are configured, and the Talos API does not support compaction",
         }
 
-    def compact() -> Facts:
-        with member_with_quorum(step, etcd_execution) as client:
-            if _has_room(client, execution):
-                return dict(_NOT_FULL)
+    def compact() -> StepFacts:
+        with open_member_with_quorum(step, etcd_execution) as client:
+            if _is_restored_within_quota(client, execution):
+                return dict(_SKIPPED_WITHIN_QUOTA)
             with etcd_execution.member(client.place) as member, etcd_execution.admin(client.place) as admin:
                 revision = member.read(linearizable=True, deadline=execution.limits.call_deadline)
                 admin.compact(revision, deadline=10 * execution.limits.change_deadline)
@@ -407,7 +419,7 @@ def compact_history(step: steps.CompactHistory, execution: Work) -> Facts:
     return etcd_execution.retry(compact)
 
 
-def _has_room(member: MemberAccess, execution: Work) -> bool:
+def _is_restored_within_quota(member: RecoveryMemberClient, execution: RecoveryExecution) -> bool:
     """Return whether this is a newly restored cluster whose database fits its quota.
 
     This cannot always be determined during planning. Data from a surviving member includes a NOSPACE alarm if it is
@@ -418,19 +430,19 @@ def _has_room(member: MemberAccess, execution: Work) -> bool:
     if execution.plan.source is None or execution.plan.source.kind == "survivor":
         return True
     size_bytes = member.status(deadline=execution.limits.call_deadline).db_size_bytes
-    return size_bytes < DEFAULT_QUOTA_BYTES * NEARLY_FULL
+    return size_bytes < DEFAULT_QUOTA_BYTES * NEARLY_FULL_RATIO
 
 
-def defragment_member(step: steps.DefragmentMember, execution: Work) -> Facts:
+def defragment_member(step: steps.DefragmentMember, execution: RecoveryExecution) -> StepFacts:
     """Wait for any compaction to finish, defragment the member, and return its database size before and after."""
     limits = execution.limits
     sizes: list[int] = []
-    [address] = step.places
+    [address] = step.contact_points
 
-    def defragment() -> Facts:
-        with member_at(address, step, execution) as member:
-            if _has_room(member, execution):
-                return dict(_NOT_FULL)
+    def defragment() -> StepFacts:
+        with open_member(address, step, execution) as member:
+            if _is_restored_within_quota(member, execution):
+                return dict(_SKIPPED_WITHIN_QUOTA)
             member_id = member.pin(step.member)
             await_compaction(member.status, execution.ports.pause, limits)
             sizes.append(member.status(deadline=limits.call_deadline).db_size_bytes)
@@ -449,18 +461,18 @@ def await_compaction(status: Callable[..., MemberStatus], pause: Pause, limits: 
     """
     min_in_use = None
     stable_polls = 0
-    for _ in range(_MOST_LOOKS):
+    for _ in range(_MAX_COMPACTION_POLLS):
         in_use = status(deadline=limits.call_deadline).db_in_use_bytes
         if in_use is None:
             return
         stable_polls = stable_polls + 1 if min_in_use is not None and in_use >= min_in_use else 0
-        if stable_polls == _QUIET_LOOKS:
+        if stable_polls == _REQUIRED_STABLE_POLLS:
             return
         min_in_use = in_use if min_in_use is None else min(min_in_use, in_use)
-        pause(limits.look_again_seconds)
+        pause(limits.poll_interval_seconds)
 
 
-def disarm_alarms(step: steps.DisarmAlarms, execution: Work) -> Facts:
+def disarm_alarms(step: steps.DisarmAlarms, execution: RecoveryExecution) -> StepFacts:
     """Disarm the planned kinds of alarms on all members, and check that they do not return.
 
     Raises VerificationFailed if other alarms would also be disarmed, a database is still full, or an alarm returns.
@@ -469,7 +481,7 @@ def disarm_alarms(step: steps.DisarmAlarms, execution: Work) -> Facts:
     disarmed: dict[str, None] = {}  # Used as an ordered set.
 
     def disarm() -> None:
-        with member_with_quorum(step, execution) as member:
+        with open_member_with_quorum(step, execution) as member:
             active = member.alarms()
             selected = [alarm for alarm in active if alarm.kind in kinds]
             if not selected:
@@ -478,7 +490,7 @@ def disarm_alarms(step: steps.DisarmAlarms, execution: Work) -> Facts:
             if others and member.disarms_all_at_once:
                 raise VerificationFailed(
                     f"cannot disarm the alarms because Talos would also disarm the new {' and '.join(others)} "
-                    f"{for_count(len(others), 'alarm', 'alarms')}, which the plan does not cover",
+                    f"{singular_or_plural(len(others), 'alarm', 'alarms')}, which the plan does not cover",
                     subject=execution.plan.cluster,
                     next_step=hint(
                         "Abort this recovery, then create a new plan:",
@@ -486,8 +498,8 @@ def disarm_alarms(step: steps.DisarmAlarms, execution: Work) -> Facts:
                         ShellCommand("etcd-dr recover plan"),
                     ),
                 )
-            if any(alarm.kind == "NOSPACE" for alarm in selected) and execution.through_etcd() is None:
-                _check_room(step, execution)
+            if any(alarm.kind == "NOSPACE" for alarm in selected) and execution.using_etcd_api() is None:
+                _check_quota(step, execution)
             disarmed.update({f"{alarm.kind}:{alarm.member_id:x}": None for alarm in selected})
             member.disarm(selected)
             if remaining := sorted({alarm.kind for alarm in member.alarms()} & kinds):
@@ -504,13 +516,13 @@ def disarm_alarms(step: steps.DisarmAlarms, execution: Work) -> Facts:
     return {"disarmed": ", ".join(disarmed)}
 
 
-def _check_room(step: steps.DisarmAlarms, execution: Work) -> None:
+def _check_quota(step: steps.DisarmAlarms, execution: RecoveryExecution) -> None:
     """Raise VerificationFailed if a Talos node's database is nearly at its quota.
 
     etcd's default quota is assumed if the client lacks the os:reader role.
     """
     deadline = execution.limits.call_deadline
-    for name in step.places:
+    for name in step.contact_points:
         with execution.talos(name) as node:
             size_bytes = node.etcd_status(deadline=deadline).db_size_bytes
             try:
@@ -518,7 +530,7 @@ def _check_room(step: steps.DisarmAlarms, execution: Work) -> None:
             except AccessDenied:
                 spec = None
         quota = etcd_quota_bytes(spec.spec if spec is not None else None)
-        if size_bytes >= quota * NEARLY_FULL:
+        if size_bytes >= quota * NEARLY_FULL_RATIO:
             raise VerificationFailed(
                 f"the database still uses {size_bytes >> 20} MiB of its {quota >> 20} MiB quota, so the next write "
                 "would raise the alarm again",

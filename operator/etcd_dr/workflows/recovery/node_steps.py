@@ -10,58 +10,58 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
-from etcd_dr.domain.health.log_causes import log_end
+from etcd_dr.domain.health.log_causes import format_log_excerpt
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery import steps
 from etcd_dr.domain.recovery.assessment import QuorumStatus
-from etcd_dr.domain.recovery.journal import Facts
-from etcd_dr.domain.recovery.plan import aside_name
+from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.plan import aside_suffix
 from etcd_dr.domain.snapshots.companions import find_companion
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import EtcdDrError, LocalStorageFull, NodeError, NodeFault, RecoveryError, SnapshotNotFound
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import FetchingNode, Node
 from etcd_dr.workflows.companions import read_companions
-from etcd_dr.workflows.recovery.data_directories import built_directory, find_tool, place_from_store
-from etcd_dr.workflows.recovery.work import Work
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.recovery.data_directories import built_directory, check_restore_tool, install_from_store
+from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import check_can_store
 
 MARGIN_BYTES = 64 << 20
-_MOST_READ = 24
+_MAX_COMPANION_SNAPSHOTS = 24
 
 
-def preflight(step: steps.Preflight, execution: Work) -> Facts:
+def preflight(step: steps.Preflight, execution: RecoveryExecution) -> StepFacts:
     """Check the local machine, then all nodes concurrently.
 
     If several nodes fail, raise the first error in plan order.
     """
-    facts = check_this_machine(step, execution)
+    facts = check_local_machine(step, execution)
     with ThreadPoolExecutor(execution.limits.parallel_steps, thread_name_prefix="preflight") as pool:
         futures = [
             pool.submit(_check_node, name, step.node_bytes_needed.get(name, 0), execution)
-            for name in execution.plan.driven_nodes
+            for name in execution.plan.required_nodes
         ]
     for future in futures:
         future.result()
     return facts
 
 
-def check_this_machine(step: steps.Preflight | steps.TalosPreflight, execution: Work) -> Facts:
+def check_local_machine(step: steps.Preflight | steps.TalosPreflight, execution: RecoveryExecution) -> StepFacts:
     """Check the store, the restore tool and the local disk space, and return the tool's version.
 
     Raises LocalStorageFull if there is not enough disk space. Also raises if no suitable tool is installed or the
     recovery's final snapshot could not be stored.
     """
     _check_can_save(execution)
-    facts = find_tool(execution)
-    free_bytes = execution.place.free_bytes()
+    facts = check_restore_tool(execution)
+    free_bytes = execution.workspace.free_bytes()
     if step.local_bytes_needed and free_bytes < step.local_bytes_needed + MARGIN_BYTES:
         raise LocalStorageFull(
             f"not enough local disk space: the recovery requires {step.local_bytes_needed + MARGIN_BYTES} bytes, but "
             f"only {free_bytes} bytes are free",
-            subject=str(execution.place.directory),
+            subject=str(execution.workspace.directory),
             next_step="Free disk space on this machine, then resume the recovery. If the recovery ran with a store, "
             "you can instead resume with --state-dir DIRECTORY on a larger disk. The journal is then read "
             "from the store.",
@@ -70,7 +70,7 @@ def check_this_machine(step: steps.Preflight | steps.TalosPreflight, execution: 
     return facts
 
 
-def _check_can_save(execution: Work) -> None:
+def _check_can_save(execution: RecoveryExecution) -> None:
     takes_snapshot = any(isinstance(step, steps.TakeSnapshot) for step in execution.plan.steps)
     if not takes_snapshot or execution.ports.shared_archive is None:
         return
@@ -86,9 +86,9 @@ def _check_can_save(execution: Work) -> None:
         raise
 
 
-def _check_node(name: str, needed_bytes: int, execution: Work) -> None:
+def _check_node(name: str, needed_bytes: int, execution: RecoveryExecution) -> None:
     """Raise NodeError if the node is unreachable, or NodeFault if it does not have enough disk space."""
-    free_bytes = execution.node(name).room(deadline=execution.limits.node_deadline)
+    free_bytes = execution.node(name).free_disk_bytes(deadline=execution.limits.node_deadline)
     if free_bytes is not None and needed_bytes and free_bytes < needed_bytes:
         raise NodeFault(
             f"not enough disk space on the node: the restored data requires {needed_bytes} bytes, but only "
@@ -100,30 +100,32 @@ def _check_node(name: str, needed_bytes: int, execution: Work) -> None:
         )
 
 
-def copy_data(step: steps.CopyData, execution: Work) -> Facts:
+def copy_data(step: steps.CopyData, execution: RecoveryExecution) -> StepFacts:
     """Back up the node's data directory to a local tar archive, unless an intact archive already exists."""
     node = execution.node(step.node)
-    path = execution.place.path("copies", f"{step.node}.tar")
+    path = execution.workspace.path("copies", f"{step.node}.tar")
     previous_facts = execution.recorder.progress.facts.get(step.id, {})
-    if previous_facts and str(execution.place.digest(path)) == previous_facts.get("digest"):
+    if previous_facts and str(execution.workspace.digest(path)) == previous_facts.get("digest"):
         return previous_facts
     deadline = execution.limits.copy_deadline()
     digest, size_bytes = execution.save(path, lambda write: node.export_data(write, deadline=deadline))
     return {"digest": str(digest), "size_bytes": size_bytes, "copy": str(path), **_final_revision(node, execution)}
 
 
-def _final_revision(node: Node, execution: Work) -> Facts:
+def _final_revision(node: Node, execution: RecoveryExecution) -> StepFacts:
     """Return a stopped member's revision if the report needs it to count the writes since the plan was created."""
     if execution.plan.facts.standing != QuorumStatus.HELD or execution.plan.chosen.loss.revisions is None:
         return {}
     try:
-        data = node.look(deadline=execution.limits.node_deadline).data
+        data = node.inspect(deadline=execution.limits.node_deadline).data
     except NodeError:
         return {}  # The report shows the data loss as unknown.
     return {"final_revision": data.peek.revision} if data is not None and data.peek is not None else {}
 
 
-def fence_writers(step: steps.FenceWriters | steps.LiftFence | steps.StartAhead, execution: Work) -> Facts:
+def fence_writers(
+    step: steps.FenceWriters | steps.LiftFence | steps.StartFirstApiServer, execution: RecoveryExecution
+) -> StepFacts:
     deadline = execution.limits.node_deadline
     return {
         "writers": ", ".join(
@@ -132,19 +134,19 @@ def fence_writers(step: steps.FenceWriters | steps.LiftFence | steps.StartAhead,
     }
 
 
-def lift_fence(step: steps.FenceWriters | steps.LiftFence, execution: Work) -> Facts:
+def lift_fence(step: steps.FenceWriters | steps.LiftFence, execution: RecoveryExecution) -> StepFacts:
     deadline = execution.limits.node_deadline
     return {
         "writers": ", ".join(execution.node(step.node).lift_fence(recovery_id=execution.recovery_id, deadline=deadline))
     }
 
 
-def stop_etcd(step: steps.StopEtcd, execution: Work) -> Facts:
+def stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
     """Stop etcd, and check that it has not been restarted."""
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
     was_running = node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
-    if node.etcd_runs(deadline=deadline):
+    if node.is_etcd_running(deadline=deadline):
         raise NodeFault(
             "etcd started again after it was stopped",
             subject=node.name,
@@ -154,33 +156,33 @@ def stop_etcd(step: steps.StopEtcd, execution: Work) -> Facts:
     return {"ran_before": was_running}
 
 
-def start_what_ran(step: steps.StopEtcd, execution: Work) -> Facts:
+def undo_stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
     """Restore etcd's original launch settings, and start etcd if it was running before the recovery."""
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
     was_running = node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
-    node.restore_launch(recovery_id=execution.recovery_id, deadline=deadline)
+    node.restore_launch_settings(recovery_id=execution.recovery_id, deadline=deadline)
     if was_running:
         node.start_etcd(recovery_id=execution.recovery_id, deadline=deadline)
     return {"started": was_running}
 
 
-def set_data_aside(step: steps.SetDataAside, execution: Work) -> Facts:
+def set_data_aside(step: steps.SetDataAside, execution: RecoveryExecution) -> StepFacts:
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
     node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
     return {"aside": node.set_data_aside(recovery_id=execution.recovery_id, deadline=deadline)}
 
 
-def put_data_back(step: steps.SetDataAside | steps.PlaceData, execution: Work) -> Facts:
+def revert_data(step: steps.SetDataAside | steps.PlaceData, execution: RecoveryExecution) -> StepFacts:
     """Stop etcd and move the original data directory back. Any newly installed data is kept under another name."""
     node = execution.node(step.node)
     limits = execution.limits
     node.stop_etcd(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
-    return {"put_back": node.put_data_back(recovery_id=execution.recovery_id, deadline=limits.copy_deadline(0))}
+    return {"put_back": node.revert_data(recovery_id=execution.recovery_id, deadline=limits.copy_deadline(0))}
 
 
-def place_data(step: steps.PlaceData, execution: Work) -> Facts:
+def install_data(step: steps.PlaceData, execution: RecoveryExecution) -> StepFacts:
     """Install the built data directory on the node, and check that it has the planned cluster ID."""
     node = execution.node(step.node)
     built = execution.facts_of("build-data", member=step.member)
@@ -193,7 +195,7 @@ def place_data(step: steps.PlaceData, execution: Work) -> Facts:
     size_bytes = int(built.get("database_bytes") or 0)
     deadline = limits.copy_deadline(size_bytes)
     transfer_facts = (
-        place_from_store(step, node, execution, size_bytes=size_bytes) if isinstance(node, FetchingNode) else {}
+        install_from_store(step, node, execution, size_bytes=size_bytes) if isinstance(node, FetchingNode) else {}
     )
     data = node.place_data(
         built_directory(execution, step.member), recovery_id=execution.recovery_id, deadline=deadline
@@ -210,41 +212,41 @@ def place_data(step: steps.PlaceData, execution: Work) -> Facts:
     return {"directory": data.directory, "database_bytes": data.database_bytes, **transfer_facts}
 
 
-def start_etcd(step: steps.StartEtcd, execution: Work) -> Facts:
+def start_etcd(step: steps.StartEtcd, execution: RecoveryExecution) -> StepFacts:
     deadline = execution.limits.node_deadline
     execution.node(step.node).start_etcd(recovery_id=execution.recovery_id, joins=step.joins, deadline=deadline)
     return {}
 
 
-def stop_again(step: steps.StartEtcd, execution: Work) -> Facts:
+def undo_start_etcd(step: steps.StartEtcd, execution: RecoveryExecution) -> StepFacts:
     """Stop etcd and restore its original launch settings."""
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
     node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
-    node.restore_launch(recovery_id=execution.recovery_id, deadline=deadline)
+    node.restore_launch_settings(recovery_id=execution.recovery_id, deadline=deadline)
     return {}
 
 
-def look_if_ended(name: str, execution: Work) -> NodeReport | None:
+def inspect_if_exited(name: str, execution: RecoveryExecution) -> NodeReport | None:
     """Return the node's report if etcd has exited, or None if etcd is running or the node cannot be inspected."""
     try:
-        node_state = execution.node(name).look(deadline=execution.limits.node_deadline)
+        node_state = execution.node(name).inspect(deadline=execution.limits.node_deadline)
     except NodeError:
         return None
     return node_state if node_state.is_running is False else None
 
 
-def has_ended(message: str, node_state: NodeReport, *, next_step: str) -> NodeFault:
+def etcd_exited_error(message: str, node_state: NodeReport, *, next_step: str) -> NodeFault:
     """Return the error for an etcd process that exited unexpectedly, including the tail of its log."""
     return NodeFault(
         message,
         subject=node_state.name,
-        next_step=hint(next_step, log_end(node_state.log_tail).lstrip("\n")),
+        next_step=hint(next_step, format_log_excerpt(node_state.log_tail).lstrip("\n")),
         context={"log": "\n".join(node_state.log_tail[-8:])},
     )
 
 
-def put_companions(step: steps.PutCompanions, execution: Work) -> Facts:
+def restore_companions(step: steps.RestoreCompanions, execution: RecoveryExecution) -> StepFacts:
     """Restore each missing companion file from the newest eligible snapshot that contains it.
 
     Several snapshots may need to be searched, because the latest may have been taken after the node lost the file.
@@ -253,7 +255,7 @@ def put_companions(step: steps.PutCompanions, execution: Work) -> Facts:
     remaining = list(step.paths)
     written: list[str] = []
     existing: list[str] = []
-    for snapshot in _snapshots(execution)[:_MOST_READ]:
+    for snapshot in _companion_sources(execution)[:_MAX_COMPANION_SNAPSHOTS]:
         companions = snapshot.manifest.companions
         if companions is None:
             raise SnapshotNotFound("the snapshot has no companion files", subject=str(snapshot.id))
@@ -273,12 +275,17 @@ def put_companions(step: steps.PutCompanions, execution: Work) -> Facts:
     return {"written": ", ".join(written), "kept": ", ".join(existing), "not_in_snapshot": ", ".join(remaining)}
 
 
-def replace_files(step: steps.ReplaceFiles, execution: Work) -> Facts:
+def replace_files(step: steps.ReplaceFiles, execution: RecoveryExecution) -> StepFacts:
     """Replace files on the node with the snapshot's companion files, moving the originals aside."""
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
     companions = next(
-        (snapshot.manifest.companions for snapshot in _usable(execution) if str(snapshot.id) == step.snapshot_id), None
+        (
+            snapshot.manifest.companions
+            for snapshot in _trusted_snapshots(execution)
+            if str(snapshot.id) == step.snapshot_id
+        ),
+        None,
     )
     if companions is None:
         raise SnapshotNotFound("the snapshot no longer exists or has no companion files", subject=step.snapshot_id)
@@ -291,31 +298,31 @@ def replace_files(step: steps.ReplaceFiles, execution: Work) -> Facts:
         file = by_name[name]
         if node.replace_file(path, file.body, mode=file.mode, recovery_id=execution.recovery_id, deadline=deadline):
             replaced.append(path)
-    return {"replaced": ", ".join(replaced), "aside": f"….{aside_name(execution.recovery_id)}"}
+    return {"replaced": ", ".join(replaced), "aside": f"….{aside_suffix(execution.recovery_id)}"}
 
 
-def bring_files_back(step: steps.ReplaceFiles, execution: Work) -> Facts:
+def revert_files(step: steps.ReplaceFiles, execution: RecoveryExecution) -> StepFacts:
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
     reverted = [
-        path for path in step.files if node.bring_file_back(path, recovery_id=execution.recovery_id, deadline=deadline)
+        path for path in step.files if node.revert_file(path, recovery_id=execution.recovery_id, deadline=deadline)
     ]
     return {"put_back": ", ".join(reverted)}
 
 
-def _usable(execution: Work) -> tuple[Snapshot, ...]:
+def _trusted_snapshots(execution: RecoveryExecution) -> tuple[Snapshot, ...]:
     """Return the snapshots that pass the signature check or that the plan explicitly trusts."""
-    catalogue = read_catalogue(execution.archive())
-    return catalogue.trusting(execution.plan.trusted_unsigned).snapshots
+    catalog = read_catalog(execution.archive())
+    return catalog.with_trusted(execution.plan.trusted_unsigned).snapshots
 
 
-def _snapshots(execution: Work) -> list[Snapshot]:
+def _companion_sources(execution: RecoveryExecution) -> list[Snapshot]:
     """Return the plan's source snapshot if it has one, or else all snapshots with companion files, newest first."""
     source = execution.plan.source
     source_id = source.name if source is not None and source.kind == "snapshot" else ""
     snapshots = [
         snapshot
-        for snapshot in reversed(_usable(execution))
+        for snapshot in reversed(_trusted_snapshots(execution))
         if str(snapshot.id) == source_id or (not source_id and snapshot.manifest.companions is not None)
     ]
     if not snapshots:

@@ -16,43 +16,50 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TypeVar
 
-from etcd_dr.domain.cluster import parse_id_text
+from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.layout import ClusterLayout, time_text
+from etcd_dr.domain.layout import ClusterLayout, format_compact_time
 from etcd_dr.domain.members.cluster_view import ClusterView
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer, Observation
+from etcd_dr.domain.members.observation import NOT_PROBED, Observation, ProbeResult
 from etcd_dr.domain.members.quorum import may_be_electing
-from etcd_dr.domain.nodes.distributions import Server
-from etcd_dr.domain.nodes.owners import to_pause, to_wake
-from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.recovery.assessing import assess
-from etcd_dr.domain.recovery.assessment import Assessment, Gathered, MemberHash, MemberVerdict, NodeLook, Statement
+from etcd_dr.domain.nodes.distributions import DistributionServer
+from etcd_dr.domain.nodes.owners import pause_hints, resume_hints
+from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    AssessmentInput,
+    MemberHash,
+    MemberVerdict,
+    NodeInspection,
+    UserDeclaration,
+)
+from etcd_dr.domain.recovery.assessor import assess
 from etcd_dr.domain.recovery.candidate import (
     DEFAULT_OPTIONS,
-    NOTHING_LOST,
+    NO_MISSING_COMPANIONS,
     Candidate,
-    LostFiles,
+    MissingCompanions,
     PlanOptions,
-    Way,
+    RecoveryMethod,
 )
-from etcd_dr.domain.recovery.divergence import hash_question
-from etcd_dr.domain.recovery.new_cluster import database_uses
-from etcd_dr.domain.recovery.new_cluster_options import Situation
-from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, facts_of
-from etcd_dr.domain.recovery.planner import choose, make_plan, propose
-from etcd_dr.domain.recovery.setbacks import is_behind_a_silent_one, is_overtaken
+from etcd_dr.domain.recovery.divergence import plan_hash_request
+from etcd_dr.domain.recovery.new_cluster import quota_usage_by_member
+from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
+from etcd_dr.domain.recovery.plan import Plan, PlanFacts, PlanOrigin, extract_plan_facts
+from etcd_dr.domain.recovery.planner import build_plan, choose_candidate, propose_candidates
+from etcd_dr.domain.recovery.regressions import is_store_ahead, is_unresponsive_member_ahead
 from etcd_dr.domain.recovery.source_choice import (
-    LogReading,
-    moment_in_question,
+    LogReadResult,
+    select_log_restore_point,
 )
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import EtcdDrError, Failure
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context, Pause
-from etcd_dr.ports.control_plane import SeenControlPlane
+from etcd_dr.ports.control_plane import InspectableControlPlane
 from etcd_dr.ports.etcd import EtcdConnector
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.workflows.archive import Archive
@@ -62,17 +69,17 @@ from etcd_dr.workflows.health.observe_cluster import ClusterObserver
 from etcd_dr.workflows.journal.lock import read_lock
 from etcd_dr.workflows.lanes import Lanes
 from etcd_dr.workflows.pinning import connect_to_member
-from etcd_dr.workflows.recovery.log_reader import LogReader
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 
-Value = TypeVar("Value")
+ValueT = TypeVar("ValueT")
 _GRACE_SECONDS = 1.0
-_LOOK_AGAIN_SECONDS = 0.5
-_ELECTION_SECONDS = 10.0
+_POLL_INTERVAL_SECONDS = 0.5
+_ELECTION_WAIT_SECONDS = 10.0
 """An election takes one or two election timeouts, which default to one second each."""
-_STORE_SECONDS = 180.0
+_STORE_TIMEOUT_SECONDS = 180.0
 """The timeout is long because every manifest must be read to find the highest revision."""
-_NEEDS_ITS_FILES = (Way.RESTORE, Way.REBUILD, Way.REPLACE)
+_METHODS_NEEDING_COMPANIONS = (RecoveryMethod.RESTORE, RecoveryMethod.REBUILD, RecoveryMethod.REPLACE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,32 +93,32 @@ class AssessPorts:
     context: Context
     observer: ClusterObserver | None = None
     connector: EtcdConnector | None = None
-    control_plane: SeenControlPlane | None = None
+    control_plane: InspectableControlPlane | None = None
     store: ObjectStore | None = None
     pause: Pause | None = None
     limits: SnapshotLimits = field(default_factory=SnapshotLimits)
-    server: Server | None = None
+    server: DistributionServer | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class AssessmentResult:
     """A cluster assessment and the data that it is based on."""
 
     assessment: Assessment
-    gathered: Gathered
+    gathered: AssessmentInput
 
     @property
-    def catalogue(self) -> Answer[Catalogue]:
-        return self.gathered.catalogue
+    def catalog(self) -> ProbeResult[Catalog]:
+        return self.gathered.catalog
 
 
 def assess_cluster(
     ports: AssessPorts,
     layout: ClusterLayout,
     *,
-    statements: Mapping[str, Statement] | None = None,
-    trusting: Callable[[Catalogue], Catalogue] = lambda catalogue: catalogue,
-) -> Survey:
+    statements: Mapping[str, UserDeclaration] | None = None,
+    apply_trust: Callable[[Catalog], Catalog] = lambda catalog: catalog,
+) -> AssessmentResult:
     """Collect the state of the nodes, the members and the store, and assess the cluster.
 
     `apply_trust` adds the snapshots that the user explicitly trusts to the catalog, and its errors propagate. Raises
@@ -123,96 +130,111 @@ def assess_cluster(
     tasks = Lanes(clock)
     started_at = clock.monotonic()
 
-    def query_store(name: str, query: Callable[[Archive], Value]) -> Callable[[], Answer[Value]]:
+    def query_store(name: str, query: Callable[[Archive], ValueT]) -> Callable[[], ProbeResult[ValueT]]:
         if store is None:
-            return lambda: NOT_ASKED
+            return lambda: NOT_PROBED
         bound_query = partial(query, Archive(store, layout, ports.context))
         message = "timed out waiting for a response"
-        return _ask(
-            tasks, name, bound_query, silence=Failure("store.unreachable", message), until=started_at + _STORE_SECONDS
+        return _start_query(
+            tasks,
+            name,
+            bound_query,
+            timeout_failure=Failure("store.unreachable", message),
+            until=started_at + _STORE_TIMEOUT_SECONDS,
         )
 
-    node_timeout = platform_named(control_plane.platform if control_plane else "").look_seconds
+    node_timeout = get_platform(control_plane.platform if control_plane else "").inspection_timeout_seconds
     timeout_failure = Failure("etcd-dr.silent", f"no response within {node_timeout:g} s")
     node_queries = []
     for node in control_plane.nodes if control_plane else ():
-        inspect = partial(node.look, deadline=node_timeout)
+        inspect = partial(node.inspect, deadline=node_timeout)
         node_queries.append(
-            (node, _ask(tasks, f"node {node.name}", inspect, silence=timeout_failure, until=started_at + node_timeout))
+            (
+                node,
+                _start_query(
+                    tasks,
+                    f"node {node.name}",
+                    inspect,
+                    timeout_failure=timeout_failure,
+                    until=started_at + node_timeout,
+                ),
+            )
         )
-    wait_for_marker = query_store("marker", _own_cluster_ids)
-    wait_for_lock = query_store("lock", _in_progress)
+    wait_for_marker = query_store("marker", _read_registered_cluster_ids)
+    wait_for_lock = query_store("lock", _unfinished_recovery_hint)
     wait_for_log = query_store("change log", read_change_log)
-    wait_for_catalog = query_store("catalogue", read_catalogue)
+    wait_for_catalog = query_store("catalogue", read_catalog)
 
     observation = _observe(ports)
-    inspected_nodes = tuple(NodeLook(node.name, node.place, wait()) for node, wait in node_queries)
+    inspected_nodes = tuple(NodeInspection(node.name, node.location, wait()) for node, wait in node_queries)
     marker = wait_for_marker()
     in_progress = wait_for_lock()
-    catalogue = wait_for_catalog()
+    catalog = wait_for_catalog()
     log = wait_for_log()
-    if catalogue.value is not None:
-        catalogue = replace(catalogue, value=trusting(catalogue.value))
+    if catalog.value is not None:
+        catalog = replace(catalog, value=apply_trust(catalog.value))
 
     known_ids = marker.value or ()
-    stored = catalogue.value.snapshots if catalogue.value else ()
+    stored = catalog.value.snapshots if catalog.value else ()
     view = ClusterView.of(observation, expected_cluster_ids=known_ids)
-    must_observe_again = is_overtaken(view, stored, log.value, now=clock.now()) or is_behind_a_silent_one(
+    must_observe_again = is_store_ahead(view, stored, log.value, now=clock.now()) or is_unresponsive_member_ahead(
         view, inspected_nodes
     )
     if must_observe_again:
         observation = _observe(ports)
 
-    gathered = Gathered(
+    gathered = AssessmentInput(
         cluster=layout.cluster,
         platform=control_plane.platform if control_plane else "",
         at=clock.now(),
         observation=observation,
-        looks=inspected_nodes,
-        catalogue=catalogue,
+        inspections=inspected_nodes,
+        catalog=catalog,
         marker_cluster_ids=known_ids,
         marker_problem=str(marker.failure or ""),
-        hashes=_hashes(ports, ClusterView.of(observation, expected_cluster_ids=known_ids), catalogue.value, tasks),
-        statements=dict(statements or {}),
+        hashes=_read_member_hashes(
+            ports, ClusterView.of(observation, expected_cluster_ids=known_ids), catalog.value, tasks
+        ),
+        declarations=dict(statements or {}),
         in_progress=in_progress.value or "",
         log=log,
         server=ports.server,
         is_observed_last=must_observe_again,
     )
-    return Survey(assess(gathered), gathered)
+    return AssessmentResult(assess(gathered), gathered)
 
 
-def _ask(
-    tasks: Lanes, name: str, query: Callable[[], Value], *, silence: Failure, until: float
-) -> Callable[[], Answer[Value]]:
+def _start_query(
+    tasks: Lanes, name: str, query: Callable[[], ValueT], *, timeout_failure: Failure, until: float
+) -> Callable[[], ProbeResult[ValueT]]:
     """Start `query` in a thread, and return a function that waits for its result.
 
     The result is `timeout_failure` if the query is still running shortly after the monotonic time `until`.
     """
-    results: list[Answer[Value]] = [Answer.failed(silence)]
+    results: list[ProbeResult[ValueT]] = [ProbeResult.failed(timeout_failure)]
 
     def run() -> None:
         try:
-            results.append(Answer(query()))
+            results.append(ProbeResult(query()))
         except EtcdDrError as error:
-            results.append(Answer.failed(Failure.of(error)))
+            results.append(ProbeResult.failed(Failure.of(error)))
 
     task = tasks.start(name, run)
 
-    def wait() -> Answer[Value]:
+    def wait() -> ProbeResult[ValueT]:
         tasks.wait([task], until=until + _GRACE_SECONDS)
         return results[-1]
 
     return wait
 
 
-def _own_cluster_ids(archive: Archive) -> tuple[int, ...]:
+def _read_registered_cluster_ids(archive: Archive) -> tuple[int, ...]:
     marker = read_marker(archive)
-    ids = [parse_id_text(text) for text in (marker.etcd_cluster_ids if marker else ())]
+    ids = [parse_etcd_id(text) for text in (marker.etcd_cluster_ids if marker else ())]
     return tuple(value for value in ids if value is not None)
 
 
-def _in_progress(archive: Archive) -> str:
+def _unfinished_recovery_hint(archive: Archive) -> str:
     lock = read_lock(archive)
     if lock is None:
         return ""
@@ -225,18 +247,20 @@ def _in_progress(archive: Archive) -> str:
 
 def _observe(ports: AssessPorts) -> Observation:
     clock = ports.context.clock
-    expires_at = clock.monotonic() + _ELECTION_SECONDS
+    expires_at = clock.monotonic() + _ELECTION_WAIT_SECONDS
     while ports.observer is not None:
         observation = ports.observer.observe()
         if ports.pause is None or not may_be_electing(ClusterView.of(observation)) or clock.monotonic() >= expires_at:
             return observation
-        ports.pause(_LOOK_AGAIN_SECONDS)
+        ports.pause(_POLL_INTERVAL_SECONDS)
     return Observation(clock.now(), ())
 
 
-def _hashes(ports: AssessPorts, view: ClusterView, catalogue: Catalogue | None, tasks: Lanes) -> tuple[MemberHash, ...]:
+def _read_member_hashes(
+    ports: AssessPorts, view: ClusterView, catalog: Catalog | None, tasks: Lanes
+) -> tuple[MemberHash, ...]:
     """Return the members' hashes at a common revision, omitting members that do not respond."""
-    request = hash_question(view, catalogue.newest if catalogue else None)
+    request = plan_hash_request(view, catalog.newest if catalog else None)
     connector = ports.connector
     if request is None or connector is None:
         return ()
@@ -249,8 +273,12 @@ def _hashes(ports: AssessPorts, view: ClusterView, catalogue: Catalogue | None, 
     timeout_failure = Failure("etcd.timeout", "timed out waiting for a response")
     until = ports.context.clock.monotonic() + deadline
     pending = {
-        member_id: _ask(
-            tasks, f"hash {member_id}", partial(read_hash, endpoint, member_id), silence=timeout_failure, until=until
+        member_id: _start_query(
+            tasks,
+            f"hash {member_id}",
+            partial(read_hash, endpoint, member_id),
+            timeout_failure=timeout_failure,
+            until=until,
         )
         for member_id, endpoint in request.endpoints.items()
     }
@@ -266,100 +294,106 @@ class PlanAuthor:
     tool_version: str
     context: Context
 
-    def stamp(self) -> PlanOrigin:
+    def new_origin(self) -> PlanOrigin:
         """Return the metadata for a new plan, with a unique recovery ID and cluster token."""
         now = self.context.clock.now()
         tokens = self.context.tokens
-        recovery_id = f"{time_text(now)}-{tokens.token()}"
+        recovery_id = f"{format_compact_time(now)}-{tokens.token()}"
         return PlanOrigin(recovery_id, f"etcd-dr-{tokens.token()}", now, self.made_by, self.tool_version)
 
 
-def read_log(result: Survey, reader: LogReader, *, options: PlanOptions = DEFAULT_OPTIONS) -> LogReading | None:
+def read_log(
+    result: AssessmentResult, reader: RecoveryLogReader, *, options: PlanOptions = DEFAULT_OPTIONS
+) -> LogReadResult | None:
     """Read the change log up to the restore point, or return None if the log does not apply to this restore.
 
     Raises SnapshotNotFound, SnapshotAmbiguous or Cancelled.
     """
-    catalogue = result.catalogue.value
+    catalog = result.catalog.value
     log = result.gathered.log.value
-    if catalogue is None or log is None:
+    if catalog is None or log is None:
         return None
-    selection = moment_in_question(result.assessment, catalogue, log, options)
+    selection = select_log_restore_point(result.assessment, catalog, log, options)
     if selection is None:
         return None
     endpoints = [
-        member.endpoint for member in result.assessment.answering if member.verdict is not MemberVerdict.LEARNER
+        member.endpoint for member in result.assessment.reachable_members if member.verdict is not MemberVerdict.LEARNER
     ]
-    if result.assessment.setback is not None:
+    if result.assessment.regression is not None:
         endpoints = []  # After a revision regression, the members' history does not continue the stored history.
-    return reader.read(selection, log, is_named=options.selector is not None, endpoints=endpoints)
+    return reader.read(selection, log, is_explicit=options.selector is not None, endpoints=endpoints)
 
 
 def propose_recovery(
-    result: Survey,
+    result: AssessmentResult,
     *,
     options: PlanOptions = DEFAULT_OPTIONS,
     tools: Sequence[EtcdVersion] | None = None,
-    logged: LogReading | None = None,
+    log_reading: LogReadResult | None = None,
 ) -> tuple[Candidate, ...]:
     """Return all candidate recovery methods, least destructive first.
 
     `log_reading` must be the result of `read_log` with the same options. Raises SnapshotNotFound or SnapshotAmbiguous.
     """
-    database_usage = database_uses(result.gathered.observation)
-    return propose(Situation(result.assessment, result.catalogue, options, tools, database_usage, logged))
+    database_usage = quota_usage_by_member(result.gathered.observation)
+    return propose_candidates(
+        RecoverySituation(result.assessment, result.catalog, options, tools, database_usage, log_reading)
+    )
 
 
 def plan_recovery(
-    result: Survey,
+    result: AssessmentResult,
     candidates: Sequence[Candidate],
     *,
     author: PlanAuthor,
     chosen: Candidate | None = None,
     options: PlanOptions = DEFAULT_OPTIONS,
-    find_lost: Callable[[Snapshot], LostFiles] | None = None,
+    find_lost: Callable[[Snapshot], MissingCompanions] | None = None,
 ) -> Plan:
     """Create a plan for `chosen`, which defaults to the method in `options` or else the recommended method.
 
     `find_lost` reports which of a snapshot's companion files are missing from the nodes. Raises NothingPossible if no
     method can be used, and UsageError if there is nothing to recover.
     """
-    selected = chosen or choose(candidates, options, assessment=result.assessment)
+    selected = chosen or choose_candidate(candidates, options, assessment=result.assessment)
     rejected = [candidate for candidate in candidates if candidate is not selected]
-    needs_files = selected.way in _NEEDS_ITS_FILES and not result.assessment.is_talos
+    needs_files = selected.way in _METHODS_NEEDING_COMPANIONS and not result.assessment.is_talos
     companions = snapshot_with_companions(result, selected) if needs_files else None
-    plan = make_plan(
-        Situation(result.assessment, result.catalogue, options),
+    plan = build_plan(
+        RecoverySituation(result.assessment, result.catalog, options),
         selected,
-        origin=author.stamp(),
-        refused=rejected,
-        lost_files=find_lost(companions) if find_lost and companions else NOTHING_LOST,
+        origin=author.new_origin(),
+        alternatives=rejected,
+        lost_files=find_lost(companions) if find_lost and companions else NO_MISSING_COMPANIONS,
     )
-    owners = result.assessment.owners if plan.driven_nodes else ()
-    return plan.model_copy(update={"pause_first": to_pause(owners), "afterwards": (*plan.afterwards, *to_wake(owners))})
+    owners = result.assessment.owners if plan.required_nodes else ()
+    return plan.model_copy(
+        update={"pause_first": pause_hints(owners), "afterwards": (*plan.afterwards, *resume_hints(owners))}
+    )
 
 
-def snapshot_with_companions(result: Survey, candidate: Candidate) -> Snapshot | None:
+def snapshot_with_companions(result: AssessmentResult, candidate: Candidate) -> Snapshot | None:
     """Return the snapshot to read companion files from, or None if no suitable snapshot has any.
 
     A restore uses its source snapshot. Other recovery methods use the newest snapshot with companion files.
     """
-    catalogue = result.catalogue.value
-    for snapshot in reversed(catalogue.snapshots if catalogue else ()):
-        is_eligible = candidate.way is not Way.RESTORE or str(snapshot.id) == candidate.target
+    catalog = result.catalog.value
+    for snapshot in reversed(catalog.snapshots if catalog else ()):
+        is_eligible = candidate.way is not RecoveryMethod.RESTORE or str(snapshot.id) == candidate.target
         if is_eligible and snapshot.manifest.companions is not None:
             return snapshot
     return None
 
 
-def facts_for(plan: Plan, result: Survey) -> PlanFacts:
+def current_plan_facts(plan: Plan, result: AssessmentResult) -> PlanFacts:
     """Return the current values of the facts that the plan depends on.
 
     The assessment must use the same user statements as the plan. The plan's snapshot counts as lost if it is missing or
     damaged, but not if the store is unavailable.
     """
     snapshot_id = plan.facts.snapshot_id
-    catalogue = result.catalogue.value
-    if catalogue is not None and snapshot_id:
-        usable = {str(snapshot.id) for snapshot in catalogue.snapshots if not snapshot.is_damaged}
+    catalog = result.catalog.value
+    if catalog is not None and snapshot_id:
+        usable = {str(snapshot.id) for snapshot in catalog.snapshots if not snapshot.is_damaged}
         snapshot_id = snapshot_id if snapshot_id in usable else ""
-    return facts_of(result.assessment, snapshot_id=snapshot_id)
+    return extract_plan_facts(result.assessment, snapshot_id=snapshot_id)

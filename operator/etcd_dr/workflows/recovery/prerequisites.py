@@ -9,20 +9,20 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 
-from etcd_dr.domain.clock_skew import ago
+from etcd_dr.domain.clock_skew import format_time_ago
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.disk_space import built_bytes
-from etcd_dr.domain.readiness.kit import KitCheck, failed, left_out, passed, warned
+from etcd_dr.domain.nodes.disk_space import restored_size_bytes
+from etcd_dr.domain.readiness.kit import KitCheck, failed_check, passed_check, skipped_check, warning_check
 from etcd_dr.domain.recovery.assessment import Assessment
-from etcd_dr.domain.recovery.candidate import Candidate, Way
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster import choose_new_members
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.domain.recovery.problems import combine_problems
 from etcd_dr.domain.recovery.steps import Preflight, TalosPreflight
-from etcd_dr.domain.recovery.talos import choose_target, local_bytes_needed
-from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
+from etcd_dr.domain.recovery.talos import choose_bootstrap_member, local_bytes_needed
+from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count, size
+from etcd_dr.domain.text import format_count, format_size
 from etcd_dr.errors import EtcdDrError, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder
@@ -30,7 +30,7 @@ from etcd_dr.ports.programs import Restorer
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.readiness.kit import try_key
 from etcd_dr.workflows.recovery.node_steps import MARGIN_BYTES
-from etcd_dr.workflows.recovery.plan import Survey
+from etcd_dr.workflows.recovery.plan import AssessmentResult
 
 
 @dataclass(frozen=True, slots=True)
@@ -45,7 +45,7 @@ class RestoreCheckPorts:
 
 
 def check_prerequisites(
-    result: Survey,
+    result: AssessmentResult,
     snapshot: Snapshot | None,
     candidates: Sequence[Candidate],
     *,
@@ -55,14 +55,14 @@ def check_prerequisites(
 ) -> Iterator[KitCheck]:
     """Yield the results of the checks that do not need a plan. `node_error` is set if node discovery failed."""
     yield _check_snapshot(result, snapshot, candidates, ports.archive)
-    if result.catalogue.value is not None:
-        if (hidden := judge_hidden(result.catalogue.value)) is not None:
-            yield warned("hidden snapshots", hidden.summary, hidden.next_step)
+    if result.catalog.value is not None:
+        if (hidden := evaluate_hidden(result.catalog.value)) is not None:
+            yield warning_check("hidden snapshots", hidden.summary, hidden.next_step)
         yield _check_write_access(result, ports.archive)
     if snapshot is not None:
         yield _check_key(snapshot, ports)
     if node_error is not None:
-        yield failed("nodes", str(node_error), node_error.next_step)
+        yield failed_check("nodes", str(node_error), node_error.next_step)
     else:
         yield from _check_nodes(result.assessment, snapshot)
         yield _check_etcd_api(result.assessment)
@@ -74,9 +74,9 @@ def check_plan(
     candidates: Sequence[Candidate], make_plan: Callable[[Candidate], Plan], ports: RestoreCheckPorts
 ) -> Iterator[KitCheck]:
     """Create the restore plan and yield the results of checking it. Errors from `make_plan` propagate."""
-    candidate = _restore_of(candidates)
+    candidate = _restore_candidate(candidates)
     if not candidate.is_possible:
-        yield failed(
+        yield failed_check(
             "plan",
             candidate.obstacle,
             hint("To see every recovery method, run:", ShellCommand("etcd-dr recover assess")),
@@ -88,17 +88,17 @@ def check_plan(
     if candidate.needs:
         reasons = combine_problems(candidate.because)
         flags = " ".join(candidate.needs)
-        yield warned(
+        yield warning_check(
             "plan",
             reasons,
             "The restore requires confirmation. Before the restore starts, etcd-dr will ask whether to continue "
             f"with {flags}.",
         )
     else:
-        yield passed("plan", f"{count(len(plan.steps), 'step')} on {', '.join(plan.driven_nodes)}")
+        yield passed_check("plan", f"{format_count(len(plan.steps), 'step')} on {', '.join(plan.required_nodes)}")
     for difference in plan.surroundings:
         if difference.hinders:
-            yield warned(difference.code, difference.summary, difference.before or difference.after)
+            yield warning_check(difference.code, difference.summary, difference.before or difference.after)
 
 
 def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
@@ -108,45 +108,47 @@ def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: Resto
     """
     database_bytes = snapshot.summary.database_bytes
     yield _check_local_disk(local_bytes_needed(database_bytes, assessment.members), ports)
-    member, problem = choose_target(assessment, choose_new_members(assessment), database_bytes)
+    member, problem = choose_bootstrap_member(assessment, choose_new_members(assessment), database_bytes)
     if member is None:
-        yield failed("bootstrap", problem, hint("Check the nodes:", ShellCommand("etcd-dr doctor")))
+        yield failed_check("bootstrap", problem, hint("Check the nodes:", ShellCommand("etcd-dr doctor")))
     else:
-        yield passed("bootstrap", f"{member.node} can bootstrap etcd from the snapshot")
-    yield left_out("plan", "not applicable on Talos while etcd has quorum")
+        yield passed_check("bootstrap", f"{member.node} can bootstrap etcd from the snapshot")
+    yield skipped_check("plan", "not applicable on Talos while etcd has quorum")
 
 
 def _check_local_disk(data_bytes: int, ports: RestoreCheckPorts) -> KitCheck:
     free_bytes = ports.local_free_bytes()
     needed_bytes = data_bytes + MARGIN_BYTES
-    detail = f"{ports.state_dir} has {size(free_bytes)} free, and the restore needs {size(needed_bytes)}"
+    detail = f"{ports.state_dir} has {format_size(free_bytes)} free, and the restore needs {format_size(needed_bytes)}"
     if free_bytes < needed_bytes:
-        return failed("local disk space", detail, "Free disk space, or select another directory with --state-dir DIR.")
-    return passed("local disk space", detail)
+        return failed_check(
+            "local disk space", detail, "Free disk space, or select another directory with --state-dir DIR."
+        )
+    return passed_check("local disk space", detail)
 
 
-def _restore_of(candidates: Sequence[Candidate]) -> Candidate:
-    return next(candidate for candidate in candidates if candidate.way is Way.RESTORE)
+def _restore_candidate(candidates: Sequence[Candidate]) -> Candidate:
+    return next(candidate for candidate in candidates if candidate.way is RecoveryMethod.RESTORE)
 
 
 def _check_snapshot(
-    result: Survey, snapshot: Snapshot | None, candidates: Sequence[Candidate], archive: Archive
+    result: AssessmentResult, snapshot: Snapshot | None, candidates: Sequence[Candidate], archive: Archive
 ) -> KitCheck:
     location = archive.store.url(archive.layout.root)
-    catalogue = result.catalogue
-    if catalogue.failure is not None:
-        return failed("store", str(catalogue.failure), catalogue.failure.next_step)
+    catalog = result.catalog
+    if catalog.failure is not None:
+        return failed_check("store", str(catalog.failure), catalog.failure.next_step)
     if snapshot is None:
-        reason = f": {_restore_of(candidates).obstacle}" if catalogue.value and catalogue.value.everything else ""
+        reason = f": {_restore_candidate(candidates).obstacle}" if catalog.value and catalog.value.all_snapshots else ""
         next_step = hint("Check the store's URL, then list its snapshots:", ShellCommand("etcd-dr snapshot list"))
-        return failed("store", f"{location} has no snapshot that can be restored{reason}", next_step)
-    age = ago(snapshot.taken_at, now=result.assessment.assessed_at)
-    return passed("store", f"{location} has snapshot {snapshot.id}, taken {age}")
+        return failed_check("store", f"{location} has no snapshot that can be restored{reason}", next_step)
+    age = format_time_ago(snapshot.taken_at, now=result.assessment.assessed_at)
+    return passed_check("store", f"{location} has snapshot {snapshot.id}, taken {age}")
 
 
-def _check_write_access(result: Survey, archive: Archive) -> KitCheck:
+def _check_write_access(result: AssessmentResult, archive: Archive) -> KitCheck:
     if result.gathered.in_progress:
-        return failed(
+        return failed_check(
             "journal",
             "another recovery has not finished",
             hint("Check its progress:", ShellCommand("etcd-dr recover status")),
@@ -158,20 +160,20 @@ def _check_write_access(result: Survey, archive: Archive) -> KitCheck:
         problem = str(error)
     if problem:
         next_step = "Use credentials with write access, or run the restore with --without-store."
-        return warned("journal", f"cannot write to the store: {problem}", next_step)
-    return passed("journal", "the recovery lock and journal can be written to the store")
+        return warning_check("journal", f"cannot write to the store: {problem}", next_step)
+    return passed_check("journal", "the recovery lock and journal can be written to the store")
 
 
 def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> KitCheck:
     if (error := try_key(snapshot, ports.archive, decoder=ports.decoder)) is not None:
-        return failed("key", str(error), error.next_step)
+        return failed_check("key", str(error), error.next_step)
     is_encrypted = snapshot.summary.is_encrypted
-    return passed("key", "the key decrypts the snapshot" if is_encrypted else "the snapshot is unencrypted")
+    return passed_check("key", "the key decrypts the snapshot" if is_encrypted else "the snapshot is unencrypted")
 
 
 def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[KitCheck]:
     """Yield a check result for each node, combining nodes that have the same problem."""
-    needed_bytes = built_bytes(snapshot.summary.database_bytes) if snapshot is not None else 0
+    needed_bytes = restored_size_bytes(snapshot.summary.database_bytes) if snapshot is not None else 0
     failures: dict[str, list[tuple[str, str]]] = {}
     for member in assessment.members:
         name = member.node or member.name
@@ -184,37 +186,37 @@ def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[
             problem = failure.message if failure else "the node was not inspected"
             next_step = failure.next_step if failure else ""
         elif report.talos is not None:
-            yield passed(f"node {name}", "the Talos API responds")
+            yield passed_check(f"node {name}", "the Talos API responds")
             continue
         elif member.launch is None:
-            problem = report.why_no_launch
+            problem = report.unknown_launch_message
             next_step = hint("Check the node:", ShellCommand("etcd-dr doctor"))
-        elif report.fixed:
-            problem = f"{report.fixed} is a mount point, so the old data cannot be moved aside"
-            next_step = f"Change the disk's mount point from {report.fixed} to {PurePosixPath(report.fixed).parent}."
+        elif report.blocking_mount_point:
+            problem = f"{report.blocking_mount_point} is a mount point, so the old data cannot be moved aside"
+            next_step = f"Change the disk's mount point from {report.blocking_mount_point} to {PurePosixPath(report.blocking_mount_point).parent}."
         elif report.disk is None:
-            yield warned(f"node {name}", f"{report.place}: the free disk space is unknown")
+            yield warning_check(f"node {name}", f"{report.location}: the free disk space is unknown")
             continue
         else:
-            problem = f"the disk has {size(report.disk.free_bytes)} free, and the restore needs {size(needed_bytes)}"
+            problem = f"the disk has {format_size(report.disk.free_bytes)} free, and the restore needs {format_size(needed_bytes)}"
             next_step = f"Free disk space on the file system of {member.launch.data_dir}. Do not delete etcd's files."
             if report.disk.free_bytes >= needed_bytes:
-                yield passed(f"node {name}", f"{report.place}: {problem}")
+                yield passed_check(f"node {name}", f"{report.location}: {problem}")
                 continue
         failures.setdefault(problem, []).append((name, next_step))
     for problem, nodes in failures.items():
-        yield failed(f"node {', '.join(name for name, _ in nodes)}", problem, nodes[0][1])
+        yield failed_check(f"node {', '.join(name for name, _ in nodes)}", problem, nodes[0][1])
 
 
 def _check_etcd_api(assessment: Assessment) -> KitCheck:
     """Check access to the etcd API, which is needed to verify the members after the restore."""
-    if assessment.blinded:
-        return failed("etcd API", assessment.blinded)
+    if assessment.access_problem:
+        return failed_check("etcd API", assessment.access_problem)
     unreachable = [member.name for member in assessment.members if not member.is_live]
     if unreachable or not assessment.members:
         detail = f"no response from {', '.join(unreachable) or 'any member'}, so the connection could not be tested"
-        return warned("etcd API", detail, hint("Check the members:", ShellCommand("etcd-dr health")))
-    return passed("etcd API", "every member responds")
+        return warning_check("etcd API", detail, hint("Check the members:", ShellCommand("etcd-dr health")))
+    return passed_check("etcd API", "every member responds")
 
 
 def _check_tools(assessment: Assessment, restorer: Restorer, *, must_bump: bool) -> KitCheck:
@@ -222,6 +224,6 @@ def _check_tools(assessment: Assessment, restorer: Restorer, *, must_bump: bool)
     try:
         version = restorer.version_for(server, must_bump=must_bump)
     except EtcdDrError as error:
-        return failed("etcd tools", str(error), error.next_step)
+        return failed_check("etcd tools", str(error), error.next_step)
     server_suffix = f", and the cluster runs {server}" if server else ""
-    return passed("etcd tools", f"version {version} is installed{server_suffix}")
+    return passed_check("etcd tools", f"version {version} is installed{server_suffix}")

@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalProgress, RecoveryLock, RecoveryState
+from etcd_dr.domain.recovery.journal import EntryKind, JournalProgress, RecoveryLock, RecoveryState, StepFacts
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
 from etcd_dr.domain.recovery.report import RecoveryReport, compose_report, report_markdown
-from etcd_dr.domain.text import count, moment
+from etcd_dr.domain.text import format_count, format_timestamp
 from etcd_dr.errors import (
     Cancelled,
     EtcdDrError,
@@ -30,23 +30,23 @@ from etcd_dr.errors import (
 )
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.control_plane import ControlPlane
-from etcd_dr.ports.machine import JournalStore
+from etcd_dr.ports.files import JournalStore
 from etcd_dr.workflows.defragmentation_record import await_defragmentation
-from etcd_dr.workflows.journal.lock import HeldLock, acquire_lock, read_lock, release_lock
-from etcd_dr.workflows.journal.store import OnEntry, Recorder, known_plan
+from etcd_dr.workflows.journal.lock import AcquiredRecoveryLock, acquire_lock, read_lock, release_lock
+from etcd_dr.workflows.journal.store import JournalRecorder, OnEntry, require_plan
 from etcd_dr.workflows.recovery import (
     source_data,
 )
-from etcd_dr.workflows.recovery.executor import carry_out_steps, undo_steps
-from etcd_dr.workflows.recovery.work import RecoveryPorts, Work
+from etcd_dr.workflows.recovery.execution import RecoveryExecution, RecoveryPorts
+from etcd_dr.workflows.recovery.executor import execute_steps, undo_steps
 
-FactsNow = Callable[[], PlanFacts]
-_CHANGED_FOR = 10.0
-_LEAST_LOOKS = 2  # A single check can outlast the grace period if a node is unreachable.
-_LOOK_EVERY = 1.0
-_RELEASE_SECONDS = 60.0
-_NEW_PLAN = hint("Nothing was changed. Create a new plan:", ShellCommand("etcd-dr recover plan"))
-_STAYS = {
+ReadPlanFacts = Callable[[], PlanFacts]
+_STALE_PLAN_GRACE_SECONDS = 10.0
+_MIN_STALE_PLAN_CHECKS = 2  # A single check can outlast the grace period if a node is unreachable.
+_POLL_INTERVAL_SECONDS = 1.0
+_UNBLOCK_TIMEOUT_SECONDS = 60.0
+_NEW_PLAN_HINT = hint("Nothing was changed. Create a new plan:", ShellCommand("etcd-dr recover plan"))
+_IRREVERSIBLE_STEP_WARNINGS = {
     ("accept-cluster-id",): "The old and new cluster IDs both remain registered in the store. No action is needed.",
     ("take-snapshot",): "If a snapshot of the new cluster was saved, it remains in the store.",
     ("put-companions",): "Companion files that the recovery restored remain on the nodes.",
@@ -77,21 +77,21 @@ class RecoveryOutcome:
 
 
 def run_plan(
-    plan: Plan, ports: RecoveryPorts, *, by: str, facts_now: FactsNow, on_entry: OnEntry = lambda _: None
+    plan: Plan, ports: RecoveryPorts, *, by: str, read_facts: ReadPlanFacts, on_entry: OnEntry = lambda _: None
 ) -> RecoveryOutcome:
     """Run a confirmed plan from its first step.
 
     `on_entry` is called with each journal entry, possibly from another thread. Raises RecoveryLocked, PlanStale,
     HandsNeeded, Cancelled, Busy or StepFailed (chained to its cause). Journal write errors propagate.
     """
-    with _opened(plan, ports, by=by, on_entry=on_entry, is_new=True) as run:
-        state = run.work.recorder.progress.state
-        if run.work.recorder.entries:
-            if state.is_over:
+    with _open_run(plan, ports, by=by, on_entry=on_entry, is_new=True) as run:
+        state = run.execution.recorder.progress.state
+        if run.execution.recorder.entries:
+            if state.is_terminal:
                 run.release()
-            raise _was_begun(plan.recovery_id, state)
-        run.begin(facts_now)
-        return run.carry_out()
+            raise _already_started_error(plan.recovery_id, state)
+        run.start(read_facts)
+        return run.execute()
 
 
 def resume_recovery(
@@ -99,7 +99,7 @@ def resume_recovery(
     ports: RecoveryPorts,
     *,
     by: str,
-    facts_now: FactsNow,
+    read_facts: ReadPlanFacts,
     take_over: bool = False,
     on_entry: OnEntry = lambda _: None,
 ) -> RecoveryOutcome:
@@ -109,25 +109,25 @@ def resume_recovery(
     this only rewrites the report and releases the lock. Raises the same errors as `run_plan`, and UsageError if an
     abort is in progress.
     """
-    plan = known_plan(recovery_id, ports.journal)
-    with _opened(plan, ports, by=by, take_over=take_over, on_entry=on_entry) as run:
-        state = run.work.recorder.progress.state
-        if state.is_over:
-            return run.end()
+    plan = require_plan(recovery_id, ports.journal)
+    with _open_run(plan, ports, by=by, take_over=take_over, on_entry=on_entry) as run:
+        state = run.execution.recorder.progress.state
+        if state.is_terminal:
+            return run.finalize()
         if state is RecoveryState.ABORTING:
-            raise _was_begun(recovery_id, state)
+            raise _already_started_error(recovery_id, state)
         if state is RecoveryState.NEW:
-            run.begin(facts_now)
+            run.start(read_facts)
         else:
             run.check_digest()
-            run.hold()
-            run.work.recorder.write(EntryKind.RESUMED, facts=run.origin())
-        return run.carry_out()
+            run.block_scheduling()
+            run.execution.recorder.write(EntryKind.RESUMED, facts=run.origin_facts())
+        return run.execute()
 
 
-def past_recovery(recovery_id: str, journal: JournalStore) -> RecoveryOutcome:
+def read_recovery_outcome(recovery_id: str, journal: JournalStore) -> RecoveryOutcome:
     """Return a recovery's outcome as recorded in its journal. Raises RecoveryError or StoreError."""
-    plan = known_plan(recovery_id, journal)
+    plan = require_plan(recovery_id, journal)
     entries = journal.entries(recovery_id)
     return RecoveryOutcome(plan, JournalProgress.of(entries).state, compose_report(plan, entries), (), journal.lag)
 
@@ -140,14 +140,16 @@ def abort_recovery(
     An interrupted abort can be retried. Changes that cannot be undone, such as a newly saved snapshot, are reported as
     warnings. Raises the same errors as `run_plan`, and UsageError if the recovery has already finished.
     """
-    release_unused_lock(recovery_id, ports)
-    plan = known_plan(recovery_id, ports.journal)
-    with _opened(plan, ports, by=by, take_over=take_over, on_entry=on_entry) as run:
-        recorder = run.work.recorder
+    release_orphaned_lock(recovery_id, ports)
+    plan = require_plan(recovery_id, ports.journal)
+    with _open_run(plan, ports, by=by, take_over=take_over, on_entry=on_entry) as run:
+        recorder = run.execution.recorder
         state = recorder.progress.state
         if state is RecoveryState.FINISHED:
-            run.end()
-            time_suffix = f" at {moment(recorder.progress.ended_at)}" if recorder.progress.ended_at else ""
+            run.finalize()
+            time_suffix = (
+                f" at {format_timestamp(recorder.progress.finished_at)}" if recorder.progress.finished_at else ""
+            )
             raise UsageError(
                 f"cannot abort the recovery because it already finished{time_suffix}",
                 subject=f"recovery {recovery_id}",
@@ -162,13 +164,13 @@ def abort_recovery(
             )
         if state is not RecoveryState.ABORTED:
             if state is not RecoveryState.ABORTING:
-                recorder.write(EntryKind.ABORTING, facts=run.origin())
-            undo_steps(run.work)
+                recorder.write(EntryKind.ABORTING, facts=run.origin_facts())
+            undo_steps(run.execution)
             recorder.write(EntryKind.ABORTED)
-        return run.end()
+        return run.finalize()
 
 
-def unused_lock(recovery_id: str, ports: RecoveryPorts) -> RecoveryLock | None:
+def find_orphaned_lock(recovery_id: str, ports: RecoveryPorts) -> RecoveryLock | None:
     """Return the recovery's lock if its process was killed before saving the plan, or None otherwise."""
     archive = ports.shared_archive
     if archive is None or ports.journal.plan(recovery_id) is not None:
@@ -177,16 +179,16 @@ def unused_lock(recovery_id: str, ports: RecoveryPorts) -> RecoveryLock | None:
     return lock if lock is not None and lock.recovery_id == recovery_id else None
 
 
-def release_unused_lock(recovery_id: str, ports: RecoveryPorts) -> None:
+def release_orphaned_lock(recovery_id: str, ports: RecoveryPorts) -> None:
     """Release the lock of a recovery that was killed before it saved its plan or changed anything."""
-    if unused_lock(recovery_id, ports) is not None:
-        _release(recovery_id, ports)
+    if find_orphaned_lock(recovery_id, ports) is not None:
+        _release_store_lock(recovery_id, ports)
 
 
-def end_hold(control_plane: ControlPlane | None) -> list[str]:
+def unblock_scheduling(control_plane: ControlPlane | None) -> list[str]:
     """Unblock pod scheduling for a StatefulSet, and return a warning if it may still be blocked."""
     try:
-        blocked_pods = control_plane.release(deadline=_RELEASE_SECONDS) if control_plane is not None else ()
+        blocked_pods = control_plane.release(deadline=_UNBLOCK_TIMEOUT_SECONDS) if control_plane is not None else ()
     except NodeError as error:
         return [
             hint(
@@ -204,12 +206,12 @@ def end_hold(control_plane: ControlPlane | None) -> list[str]:
     return [warning] if blocked_pods else []
 
 
-def _release(recovery_id: str, ports: RecoveryPorts) -> None:
+def _release_store_lock(recovery_id: str, ports: RecoveryPorts) -> None:
     if ports.shared_archive is not None:
         release_lock(ports.shared_archive, recovery_id)
 
 
-def _was_begun(recovery_id: str, state: RecoveryState) -> UsageError:
+def _already_started_error(recovery_id: str, state: RecoveryState) -> UsageError:
     """Return the error for an attempt to run a plan a second time."""
     status = ShellCommand(f"etcd-dr recover status {recovery_id}")
     new_plan = hint(
@@ -231,38 +233,38 @@ def _was_begun(recovery_id: str, state: RecoveryState) -> UsageError:
 
 
 @contextmanager
-def _opened(
+def _open_run(
     plan: Plan, ports: RecoveryPorts, *, by: str, on_entry: OnEntry, take_over: bool = False, is_new: bool = False
-) -> Iterator[_Run]:
+) -> Iterator[_RecoveryRun]:
     """Lock the local workspace, acquire the recovery lock and load the journal."""
-    with ports.work_places.hold(plan.recovery_id) as workspace:
+    with ports.work_places.acquire(plan.recovery_id) as workspace:
         lock = None
         if ports.shared_archive is not None:
             requested_lock = RecoveryLock(
                 recovery_id=plan.recovery_id,
                 by=by,
-                place=ports.work_places.place,
+                place=ports.work_places.location,
                 since=ports.context.clock.now(),
                 plan_digest=str(plan.digest),
             )
-            with _store_is_needed():
+            with _explain_store_errors():
                 lock = acquire_lock(ports.shared_archive, requested_lock, take_over=take_over)
         try:
             if ports.shared_archive is not None:
                 await_defragmentation(ports.shared_archive, ports.pause)
             if is_new:
-                with _store_is_needed():
+                with _explain_store_errors():
                     ports.journal.create(plan)
-            recorder = Recorder(plan, ports.journal, ports.context, by=by, on_entry=on_entry)
+            recorder = JournalRecorder(plan, ports.journal, ports.context, by=by, on_entry=on_entry)
         except EtcdDrError:
             if lock is not None and lock.is_new:
-                _release(plan.recovery_id, ports)
+                _release_store_lock(plan.recovery_id, ports)
             raise
-        yield _Run(Work(plan, ports, workspace, recorder), lock)
+        yield _RecoveryRun(RecoveryExecution(plan, ports, workspace, recorder), lock)
 
 
 @contextmanager
-def _store_is_needed() -> Iterator[None]:
+def _explain_store_errors() -> Iterator[None]:
     """Add advice about `--without-store` to a StoreError that occurs before the cluster is changed."""
     try:
         yield
@@ -280,73 +282,79 @@ def _store_is_needed() -> Iterator[None]:
 
 
 @dataclass(frozen=True, slots=True)
-class _Run:
+class _RecoveryRun:
     """A recovery run that has locked its workspace and, if it uses the store, the cluster."""
 
-    work: Work
-    held: HeldLock | None
+    execution: RecoveryExecution
+    lock: AcquiredRecoveryLock | None
 
-    def begin(self, facts_now: FactsNow) -> None:
+    def start(self, read_facts: ReadPlanFacts) -> None:
         """Check that the plan is still up to date, then write the first journal entry.
 
         Raises PlanStale if the cluster has changed. If the check fails or is canceled, the lock is released and the
         recovery is marked as aborted. OwnerActive only releases the lock.
         """
-        plan = self.work.plan
-        subject = f"recovery {self.work.recovery_id}"
+        plan = self.execution.plan
+        subject = f"recovery {self.execution.recovery_id}"
         blocked_scheduling = False
         try:
-            blocked_scheduling = self.hold()
-            changes = self._changes(facts_now)
+            blocked_scheduling = self.block_scheduling()
+            changes = self._find_persistent_changes(read_facts)
         except OwnerActive:  # The plan remains usable after the StatefulSet's owner is paused.
             self.release()
             raise
         except EtcdDrError as error:
-            self._end_unbegun(
-                f"the final check before the recovery did not complete: {error}", has_held=blocked_scheduling
+            self._abort_before_start(
+                f"the final check before the recovery did not complete: {error}", blocked_scheduling=blocked_scheduling
             )
             if isinstance(error, Cancelled):
-                raise Cancelled(error.message, subject=subject, next_step=_NEW_PLAN) from error
+                raise Cancelled(error.message, subject=subject, next_step=_NEW_PLAN_HINT) from error
             raise
         if changes:
             message = f"the plan is out of date: {'; '.join(changes)}"
-            self._end_unbegun(message, has_held=blocked_scheduling)
-            raise PlanStale(message, subject=subject, next_step=_NEW_PLAN)
-        facts = {"plan_digest": str(plan.digest), **self.origin()}
-        self.work.recorder.write(EntryKind.BEGUN, detail=plan.chosen.summary, facts=facts)
+            self._abort_before_start(message, blocked_scheduling=blocked_scheduling)
+            raise PlanStale(message, subject=subject, next_step=_NEW_PLAN_HINT)
+        facts = {"plan_digest": str(plan.digest), **self.origin_facts()}
+        self.execution.recorder.write(EntryKind.BEGUN, detail=plan.chosen.summary, facts=facts)
 
-    def _changes(self, read_facts: FactsNow) -> tuple[str, ...]:
+    def _find_persistent_changes(self, read_facts: ReadPlanFacts) -> tuple[str, ...]:
         """Return the changes to the cluster since the plan was created, ignoring transient changes."""
-        clock = self.work.context.clock
+        clock = self.execution.context.clock
         checks = 0
         started_at = clock.monotonic()
         while True:
-            changes = self.work.plan.facts.changes(read_facts())
+            changes = self.execution.plan.facts.describe_changes(read_facts())
             checks += 1
-            if not changes or (checks >= _LEAST_LOOKS and clock.monotonic() - started_at >= _CHANGED_FOR):
+            if not changes or (
+                checks >= _MIN_STALE_PLAN_CHECKS and clock.monotonic() - started_at >= _STALE_PLAN_GRACE_SECONDS
+            ):
                 return changes
-            self.work.ports.pause(_LOOK_EVERY)
+            self.execution.ports.pause(_POLL_INTERVAL_SECONDS)
 
-    def hold(self) -> bool:
+    def block_scheduling(self) -> bool:
         """Prevent the platform from starting members automatically, if the plan acts on any nodes.
 
         Return True if this call blocked scheduling.
         """
-        control_plane = self.work.ports.control_plane
-        deadline = self.work.limits.node_deadline
-        return control_plane is not None and bool(self.work.plan.driven_nodes) and control_plane.hold(deadline=deadline)
+        control_plane = self.execution.ports.control_plane
+        deadline = self.execution.limits.node_deadline
+        return (
+            control_plane is not None
+            and bool(self.execution.plan.required_nodes)
+            and control_plane.hold(deadline=deadline)
+        )
 
-    def _end_unbegun(self, message: str, *, has_held: bool) -> None:
-        self.work.recorder.write(EntryKind.ABORTED, detail=message)
-        if has_held:
-            end_hold(self.work.ports.control_plane)
+    def _abort_before_start(self, message: str, *, blocked_scheduling: bool) -> None:
+        self.execution.recorder.write(EntryKind.ABORTED, detail=message)
+        if blocked_scheduling:
+            unblock_scheduling(self.execution.ports.control_plane)
         self.release()
 
     def check_digest(self) -> None:
         """Raise JournalDamaged if the plan was modified after it was confirmed."""
-        start_entry = next((entry for entry in self.work.recorder.entries if entry.kind is EntryKind.BEGUN), None)
+        start_entry = next((entry for entry in self.execution.recorder.entries if entry.kind is EntryKind.BEGUN), None)
         confirmed = start_entry.facts.get("plan_digest") if start_entry is not None else None
-        plan = self.work.plan
+        plan = self.execution.plan
         if confirmed != str(plan.digest):
             raise JournalDamaged(
                 f"the plan's digest is {plan.digest}, but the confirmed digest is {confirmed}",
@@ -357,53 +365,53 @@ class _Run:
                 ),
             )
 
-    def carry_out(self) -> RecoveryOutcome:
-        carry_out_steps(self.work)
-        self.work.recorder.write(EntryKind.FINISHED)
-        return self.end()
+    def execute(self) -> RecoveryOutcome:
+        execute_steps(self.execution)
+        self.execution.recorder.write(EntryKind.FINISHED)
+        return self.finalize()
 
-    def end(self) -> RecoveryOutcome:
+    def finalize(self) -> RecoveryOutcome:
         """Write the report, delete temporary files and release the lock. This method is idempotent."""
-        execution = self.work
-        journal = self.work.ports.journal
+        execution = self.execution
+        journal = self.execution.ports.journal
         report = compose_report(execution.plan, execution.recorder.entries)
         journal.put_report(execution.recovery_id, "report.json", report.model_dump_json(indent=2).encode())
         journal.put_report(execution.recovery_id, "report.md", report_markdown(report).encode())
         # Delete the unencrypted working databases. Safety copies are kept.
-        for name in ("built",) if self._keeps_source() else ("source", "built"):
-            execution.place.discard(execution.place.directory / name)
+        for name in ("built",) if self._must_keep_source() else ("source", "built"):
+            execution.workspace.discard(execution.workspace.directory / name)
         warnings = [
-            *end_hold(execution.ports.control_plane),
+            *unblock_scheduling(execution.ports.control_plane),
             *self._lock_warnings(),
             *self.release(),
-            *self._what_stays(),
+            *self._abort_warnings(),
         ]
         lag = journal.lag
         if lag:
             warnings.append(
-                f"The last {count(lag, 'journal entry', 'journal entries')} could not be saved to the store. The "
+                f"The last {format_count(lag, 'journal entry', 'journal entries')} could not be saved to the store. The "
                 "journal on this machine is complete."
             )
         return RecoveryOutcome(execution.plan, execution.recorder.progress.state, report, tuple(warnings), lag)
 
-    def _keeps_source(self) -> bool:
+    def _must_keep_source(self) -> bool:
         """Return whether the recovery was aborted after it copied a surviving member's database.
 
         That copy may be the only one left, if the member's files were deleted while etcd was still running.
         """
-        is_aborted = self.work.recorder.progress.state is RecoveryState.ABORTED
-        return is_aborted and self.work.facts_of("fetch-survivor") is not None
+        is_aborted = self.execution.recorder.progress.state is RecoveryState.ABORTED
+        return is_aborted and self.execution.facts_of("fetch-survivor") is not None
 
-    def origin(self) -> Facts:
-        facts: Facts = {"place": self.work.ports.work_places.place}
-        if self.held is not None and self.held.taken_from is not None:
-            facts["taken_over_from"] = self.held.taken_from.by
+    def origin_facts(self) -> StepFacts:
+        facts: StepFacts = {"place": self.execution.ports.work_places.location}
+        if self.lock is not None and self.lock.taken_from is not None:
+            facts["taken_over_from"] = self.lock.taken_from.by
         return facts
 
     def _lock_warnings(self) -> Iterator[str]:
-        if self.held is None:
+        if self.lock is None:
             yield "This recovery ran without the store, so the cluster was not locked against concurrent recoveries."
-            if any(step.kind == "accept-cluster-id" for step in self.work.plan.steps):
+            if any(step.kind == "accept-cluster-id" for step in self.execution.plan.steps):
                 yield (
                     hint(
                         "The store has no record of the new cluster ID and no snapshot of the new cluster. When the "
@@ -412,20 +420,20 @@ class _Run:
                     )
                 )
             return
-        if not self.held.is_certain:
+        if not self.lock.is_atomic:
             yield (
                 "The recovery lock may not have been exclusive because the store does not support conditional "
                 "writes. Make sure that no one else started a recovery of this cluster at the same time."
             )
-        if self.held.taken_from is not None:
-            yield f"The recovery lock was taken over from {self.held.taken_from.by}."
+        if self.lock.taken_from is not None:
+            yield f"The recovery lock was taken over from {self.lock.taken_from.by}."
 
     def release(self) -> list[str]:
         """Release the recovery lock, and return a warning if that fails."""
         try:
-            _release(self.work.recovery_id, self.work.ports)
+            _release_store_lock(self.execution.recovery_id, self.execution.ports)
         except StoreError as error:
-            resume_command = f"etcd-dr recover resume {self.work.recovery_id}"
+            resume_command = f"etcd-dr recover resume {self.execution.recovery_id}"
             return [
                 hint(
                     f"Failed to release the recovery lock in the store ({error.message}). To release it, run:",
@@ -434,16 +442,16 @@ class _Run:
             ]
         return []
 
-    def _what_stays(self) -> Iterator[str]:
+    def _abort_warnings(self) -> Iterator[str]:
         """Yield a warning for each change that the abort could not undo."""
-        progress = self.work.recorder.progress
-        steps = self.work.plan.steps
+        progress = self.execution.recorder.progress
+        steps = self.execution.plan.steps
         if progress.state is not RecoveryState.ABORTED:
             return
-        started_ids = {entry.step for entry in self.work.recorder.entries}
+        started_ids = {entry.step for entry in self.execution.recorder.entries}
         started_kinds = {step.kind for step in steps if step.id in started_ids}
-        if self._keeps_source():
-            yield f"The copy of the surviving member's database is kept at {source_data.source_file(self.work)}"
-        for kinds, warning in _STAYS.items():
+        if self._must_keep_source():
+            yield f"The copy of the surviving member's database is kept at {source_data.source_file(self.execution)}"
+        for kinds, warning in _IRREVERSIBLE_STEP_WARNINGS.items():
             if started_kinds & set(kinds):
                 yield warning

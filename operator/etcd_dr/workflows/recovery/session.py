@@ -17,18 +17,25 @@ from etcd_dr.config.connections import PodsSection
 from etcd_dr.config.model import EncryptionSection
 from etcd_dr.config.target import Target
 from etcd_dr.domain.layout import ClusterLayout
-from etcd_dr.domain.nodes.surroundings import Difference, compare_by_hand
-from etcd_dr.domain.recovery.assessment import Assessment, Present, QuorumStatus, Statement
-from etcd_dr.domain.recovery.candidate import DEFAULT_OPTIONS, NOTHING_LOST, Candidate, LostFiles, PlanOptions, Way
+from etcd_dr.domain.nodes.environment import EnvironmentDifference, manual_comparison_hints
+from etcd_dr.domain.recovery.assessment import Assessment, CurrentClusterState, QuorumStatus, UserDeclaration
+from etcd_dr.domain.recovery.candidate import (
+    DEFAULT_OPTIONS,
+    NO_MISSING_COMPANIONS,
+    Candidate,
+    MissingCompanions,
+    PlanOptions,
+    RecoveryMethod,
+)
 from etcd_dr.domain.recovery.journal import RecoveryLock
 from etcd_dr.domain.recovery.plan import Plan, PlanFacts
-from etcd_dr.domain.recovery.steps import ByHand, ReplaceFiles
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.keys import KeysAtHand, derive_recipients
+from etcd_dr.domain.recovery.steps import ManualStep, ReplaceFiles
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.keys import AvailableKeys, derive_recipients
 from etcd_dr.domain.snapshots.manifest import recipients_of
-from etcd_dr.domain.snapshots.selection import trust_named
+from etcd_dr.domain.snapshots.selection import trust_snapshots
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import plain
+from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import (
     Cancelled,
     ConfigError,
@@ -44,36 +51,36 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Decoder, Encoder
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import ControlPlane
-from etcd_dr.ports.machine import JournalStore
+from etcd_dr.ports.files import JournalStore
 from etcd_dr.ports.object_store import ObjectStore
 from etcd_dr.ports.programs import EtcdPrograms, find_restore_tools
 from etcd_dr.workflows import ensure_configured
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.companions import choose_files, find_missing_companions, read_companions
+from etcd_dr.workflows.companions import choose_replacement_files, find_missing_companions, read_companions
+from etcd_dr.workflows.external_backups.scan import BackupScanRequest, ExternalBackupDependencies, scan_until_verified
+from etcd_dr.workflows.external_backups.store import ExternalBackupStore
 from etcd_dr.workflows.journal.lock import read_lock
-from etcd_dr.workflows.journal.status import only_unfinished
+from etcd_dr.workflows.journal.status import select_recovery_id
 from etcd_dr.workflows.readiness.kit import try_key
-from etcd_dr.workflows.recovery.log_reader import LogReader
+from etcd_dr.workflows.recovery.execution import RecoveryPorts
+from etcd_dr.workflows.recovery.log_reader import RecoveryLogReader
 from etcd_dr.workflows.recovery.plan import (
+    AssessmentResult,
     AssessPorts,
     PlanAuthor,
-    Survey,
     assess_cluster,
-    facts_for,
+    current_plan_facts,
     plan_recovery,
     propose_recovery,
     read_log,
     snapshot_with_companions,
 )
-from etcd_dr.workflows.recovery.work import RecoveryPorts
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.watched.look import ExternalBackupDependencies, WatchOrder, read_newest_good
-from etcd_dr.workflows.watched.store import WatchedStore
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 _FILE_SECONDS = 15.0
-_NEWEST_BACKUPS = 20
+_MAX_NEW_BACKUPS = 20
 """The maximum number of new external backups to try before a recovery falls back to an older one."""
-NAME_A_KEY = "--identity FILE"
+IDENTITY_FLAG = "--identity FILE"
 
 
 class SessionDependencies(Protocol):
@@ -87,21 +94,21 @@ class SessionDependencies(Protocol):
     def encoder(self, target: Target, encryption: EncryptionSection) -> Encoder:
         """Return an encoder that uses `encryption` instead of the target's encryption settings."""
 
-    def known_keys(self, encryption: EncryptionSection) -> KeysAtHand: ...
+    def known_keys(self, encryption: EncryptionSection) -> AvailableKeys: ...
 
     def etcd_programs(self, target: Target) -> EtcdPrograms: ...
 
-    def log_reader(self, target: Target, archive: Archive) -> LogReader: ...
+    def log_reader(self, target: Target, archive: Archive) -> RecoveryLogReader: ...
 
-    def journal(self, session: Session) -> JournalStore: ...
+    def journal(self, session: RecoverySession) -> JournalStore: ...
 
-    def scan_request(self, target: Target, *, taken_by: str, newest: int, at_once: int) -> WatchOrder: ...
+    def scan_request(self, target: Target, *, taken_by: str, newest: int, at_once: int) -> BackupScanRequest: ...
 
     def for_external_backups(self, target: Target, archive: Archive) -> ExternalBackupDependencies: ...
 
-    def for_assessment(self, session: Session) -> AssessPorts: ...
+    def for_assessment(self, session: RecoverySession) -> AssessPorts: ...
 
-    def for_execution(self, session: Session, *, trust_unsigned: Sequence[str]) -> RecoveryPorts: ...
+    def for_execution(self, session: RecoverySession, *, trust_unsigned: Sequence[str]) -> RecoveryPorts: ...
 
     def is_statefulset_held(self, section: PodsSection) -> bool:
         """Return whether pod scheduling is blocked. Raises KubernetesError if the StatefulSet cannot be read."""
@@ -115,28 +122,28 @@ class SessionDependencies(Protocol):
         control_plane: ControlPlane | None,
         restores: bool,
         put_back: Mapping[str, tuple[str, ...]],
-    ) -> tuple[Difference, ...]:
+    ) -> tuple[EnvironmentDifference, ...]:
         """Compare the environment recorded in a snapshot with the current nodes and etcd credentials."""
 
 
 @dataclass(frozen=True, slots=True)
-class Choice:
+class RecoveryChoice:
     """The user's plan options, and the members that the user declared lost or intact.
 
     `flags` contains the same choices as command-line options, each preceded by a space.
     """
 
-    statements: Mapping[str, Statement] = field(default_factory=dict)
+    statements: Mapping[str, UserDeclaration] = field(default_factory=dict)
     options: PlanOptions = DEFAULT_OPTIONS
-    typed: str = ""
+    flags: str = ""
 
 
-NO_CHOICE = Choice()
+NO_CHOICE = RecoveryChoice()
 
 
-def need_checked_members(target: Target) -> None:
+def require_tls_verification(target: Target) -> None:
     """Raise UsageError if TLS verification of the members is disabled, because a recovery would be unsafe."""
-    if target.etcd is not None and target.etcd.trusts_anyone:
+    if target.etcd is not None and target.etcd.skips_tls_verification:
         # A recovery stops etcd and removes members based on the members' responses. An impostor could make it remove a
         # healthy member.
         raise UsageError(
@@ -153,14 +160,14 @@ def need_checked_members(target: Target) -> None:
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class RecoveryOverview:
     """An assessment of the cluster, together with the possible recovery methods.
 
     `lock` is set if another recovery is unfinished. `restored_snapshot` is the snapshot that a restore would use, and
     `key_error` is set if no available key decrypts it.
     """
 
-    survey: Survey
+    result: AssessmentResult
     candidates: tuple[Candidate, ...]
     lock: RecoveryLock | None = None
     restored_snapshot: Snapshot | None = None
@@ -168,29 +175,29 @@ class Look:
 
     @property
     def assessment(self) -> Assessment:
-        return self.survey.assessment
+        return self.result.assessment
 
 
-def _restored_snapshot(candidates: Sequence[Candidate], result: Survey) -> Snapshot | None:
-    targets = {candidate.target for candidate in candidates if candidate.way is Way.RESTORE}
-    snapshots = result.catalogue.value.snapshots if result.catalogue.value else ()
+def _restored_snapshot(candidates: Sequence[Candidate], result: AssessmentResult) -> Snapshot | None:
+    targets = {candidate.target for candidate in candidates if candidate.way is RecoveryMethod.RESTORE}
+    snapshots = result.catalog.value.snapshots if result.catalog.value else ()
     return next((snapshot for snapshot in snapshots if str(snapshot.id) in targets), None)
 
 
-def _completed(candidate: Candidate, complete_commands: Callable[[str], str]) -> Candidate:
+def _with_completed_commands(candidate: Candidate, complete_commands: Callable[[str], str]) -> Candidate:
     return candidate.model_copy(update={"manual_steps": tuple(map(complete_commands, candidate.manual_steps))})
 
 
-def _with_more(candidate: Candidate, reasons: Sequence[str], switches: Sequence[str]) -> Candidate:
+def _extend_restore_candidate(candidate: Candidate, reasons: Sequence[str], switches: Sequence[str]) -> Candidate:
     """Append reasons and command-line flags to a restore candidate. Return other candidates unchanged."""
-    if candidate.way is not Way.RESTORE:
+    if candidate.way is not RecoveryMethod.RESTORE:
         return candidate
     update = {"reasons": (*candidate.reasons, *reasons), "switches": (*candidate.switches, *switches)}
     return candidate.model_copy(update=update)
 
 
 @dataclass(frozen=True, slots=True)
-class Session:
+class RecoverySession:
     """The configuration, store and nodes that are used to recover one cluster.
 
     Attributes:
@@ -209,8 +216,8 @@ class Session:
     context: Context
     state_dir: Path
     without_store: bool = False
-    by: str = ""
-    completed: Callable[[str], str] = str
+    author: str = ""
+    complete_commands: Callable[[str], str] = str
     note: Callable[[str], None] = lambda _: None
     node_error: EtcdDrError | None = None
     dependencies: SessionDependencies = field(kw_only=True)
@@ -222,15 +229,15 @@ class Session:
             raise AssertionError("cannot access snapshots because no store is configured")
         return Archive(self.store, self.layout, self.context)
 
-    def look(self, choice: Choice = NO_CHOICE) -> Look:
+    def assess(self, choice: RecoveryChoice = NO_CHOICE) -> RecoveryOverview:
         """Assess the cluster and propose recovery methods.
 
         Raises UsageError if `choice` is invalid, and SnapshotNotFound or SnapshotAmbiguous if it does not identify
         exactly one snapshot.
         """
         scan_problem = self._read_new_backups()
-        result = self._survey(
-            choice.statements, lambda catalogue: trust_named(catalogue, choice.options.trust_unsigned)
+        result = self._assess_cluster(
+            choice.statements, lambda catalog: trust_snapshots(catalog, choice.options.trust_unsigned)
         )
         tool_versions = [
             program.version for program in find_restore_tools(self.dependencies.etcd_programs(self.target))
@@ -240,16 +247,16 @@ class Session:
             if self.store
             else None
         )
-        candidates = propose_recovery(result, options=choice.options, tools=tool_versions, logged=logged)
+        candidates = propose_recovery(result, options=choice.options, tools=tool_versions, log_reading=logged)
         restored = _restored_snapshot(candidates, result)
         key_error, key_message = self._try_key(restored)
         # the manual steps for k3s and similar servers include etcd-dr commands
         if result.assessment.server is not None:
-            candidates = tuple(_completed(candidate, self.completed) for candidate in candidates)
+            candidates = tuple(_with_completed_commands(candidate, self.complete_commands) for candidate in candidates)
         reasons = [*filter(None, (key_message, scan_problem))]
-        switches = [NAME_A_KEY] if key_error is not None else []
-        candidates = tuple(_with_more(candidate, reasons, switches) for candidate in candidates)
-        return Look(result, candidates, self.lock(), restored, key_error)
+        switches = [IDENTITY_FLAG] if key_error is not None else []
+        candidates = tuple(_extend_restore_candidate(candidate, reasons, switches) for candidate in candidates)
+        return RecoveryOverview(result, candidates, self.find_lock(), restored, key_error)
 
     def with_identity(self, path: Path) -> Self:
         """Return a copy of the session with an additional private key file."""
@@ -261,19 +268,19 @@ class Session:
 
     def _read_new_backups(self) -> str:
         """Scan for new external backups. Return a warning if the scan fails, or an empty string otherwise."""
-        if not isinstance(self.store, WatchedStore):
+        if not isinstance(self.store, ExternalBackupStore):
             return ""
-        request = self.dependencies.scan_request(self.target, taken_by=self.by, newest=_NEWEST_BACKUPS, at_once=1)
+        request = self.dependencies.scan_request(self.target, taken_by=self.author, newest=_MAX_NEW_BACKUPS, at_once=1)
         dependencies = self.dependencies.for_external_backups(self.target, self.archive)
         try:
-            read_newest_good(request, self.store.files, ports=dependencies)
+            scan_until_verified(request, self.store.files, dependencies=dependencies)
         except Cancelled:
             raise
         except EtcdDrError as error:
             return f"newer external backups may exist but could not be read: {error}"
         return ""
 
-    def look_now(self) -> Present | None:
+    def current_state(self) -> CurrentClusterState | None:
         """Return the cluster's current state, or None if neither members nor nodes are configured.
 
         The quorum status is unknown if this machine lacks the credentials for the members or nodes.
@@ -282,11 +289,11 @@ class Session:
         if target.etcd is None and target.talos is None and self.control_plane is None:
             return None
         try:
-            return Present.of(self._survey({}).assessment)
+            return CurrentClusterState.of(self._assess_cluster({}).assessment)
         except (ConfigError, FileUnreadable) as error:
             reason = f"cannot check the cluster from this machine: {error}"
             now = self.context.clock.now()
-            return Present(now, QuorumStatus.CANNOT_TELL, reason, "etcd-dr recover assess")
+            return CurrentClusterState(now, QuorumStatus.CANNOT_TELL, reason, "etcd-dr recover assess")
 
     def is_statefulset_held(self) -> bool:
         """Return whether etcd-dr is known to be blocking pod scheduling for the members' StatefulSet."""
@@ -298,11 +305,11 @@ class Session:
         except KubernetesError:
             return False  # the hold or the assessment that follows reports the error
 
-    def unfinished(self, said: str | None) -> str | None:
+    def resolve_recovery_id(self, id_prefix: str | None) -> str | None:
         """Return the recovery ID that matches `id_prefix`, or by default the ID of the only unfinished recovery."""
-        return only_unfinished(self.journal(), said, lock=None if self.without_store else self.lock())
+        return select_recovery_id(self.journal(), id_prefix, lock=None if self.without_store else self.find_lock())
 
-    def lock(self) -> RecoveryLock | None:
+    def find_lock(self) -> RecoveryLock | None:
         """Return the lock of an unfinished recovery, or None if there is no lock or the store cannot be read."""
         try:
             return read_lock(self.archive) if self.store is not None else None
@@ -322,15 +329,17 @@ class Session:
         lacks_key = isinstance(problem, DecryptionFailed | IdentityMissing | RecipientInvalid | FileUnreadable)
         return problem if lacks_key else None, f"the snapshot cannot be read on this machine: {problem}"
 
-    def plan(self, look: Look, options: PlanOptions = DEFAULT_OPTIONS, chosen: Candidate | None = None) -> Plan:
+    def plan(
+        self, overview: RecoveryOverview, options: PlanOptions = DEFAULT_OPTIONS, chosen: Candidate | None = None
+    ) -> Plan:
         """Create a plan for `chosen`, which defaults to the method in `options` or else the recommended method.
 
         Raises NothingPossible if the method cannot be used. Errors from `check_encryption` propagate.
         """
-        author = PlanAuthor(self.by, __version__, self.context)
-        find_lost = partial(self._find_lost, put_back=options.put_back)
+        author = PlanAuthor(self.author, __version__, self.context)
+        find_lost = partial(self._find_lost_files, put_back=options.put_back)
         plan = plan_recovery(
-            look.survey, look.candidates, author=author, chosen=chosen, options=options, find_lost=find_lost
+            overview.result, overview.candidates, author=author, chosen=chosen, options=options, find_lost=find_lost
         )
         if options.put_back and not any(step.kind == "replace-files" for step in plan.steps):
             raise UsageError(
@@ -340,18 +349,18 @@ class Session:
                 "Missing files are restored automatically.",
             )
         self.check_encryption(plan)
-        return self._with_surroundings(plan, look.survey)
+        return self._with_environment_differences(plan, overview.result)
 
-    def _with_surroundings(self, plan: Plan, result: Survey) -> Plan:
+    def _with_environment_differences(self, plan: Plan, result: AssessmentResult) -> Plan:
         """Add the differences between the snapshot's environment and the current environment to a plan.
 
         If the plan recovers the data from a member, the nodes are compared with the newest snapshot that contains their
         companion files.
         """
-        snapshots = result.catalogue.value.snapshots if result.catalogue.value else ()
+        snapshots = result.catalog.value.snapshots if result.catalog.value else ()
         snapshot = next((stored for stored in snapshots if str(stored.id) == plan.facts.snapshot_id), None)
         restores = snapshot is not None
-        if plan.way in (Way.REBUILD, Way.REPLACE):
+        if plan.method in (RecoveryMethod.REBUILD, RecoveryMethod.REPLACE):
             snapshot = snapshot_with_companions(result, plan.chosen) or next(reversed(snapshots), None)
         if snapshot is None or self.store is None:
             return plan
@@ -366,7 +375,9 @@ class Session:
         uninspected_nodes = [
             member.node for member in result.assessment.members if member.node and member.node_state.value is None
         ]
-        manual_checks = compare_by_hand(snapshot.manifest.expects, uninspected_nodes, snapshot_id=str(snapshot.id))
+        manual_checks = manual_comparison_hints(
+            snapshot.manifest.expects, uninspected_nodes, snapshot_id=str(snapshot.id)
+        )
         return plan.model_copy(update={"surroundings": differences, "afterwards": (*manual_checks, *plan.afterwards)})
 
     def check_encryption(self, plan: Plan) -> None:
@@ -376,13 +387,13 @@ class Session:
         """
         if not self._takes_snapshot(plan):
             return
-        encryption = self.with_recipients_for(plan).target.need_recipients()
+        encryption = self.with_recipients_for(plan).target.require_recipients()
         ensure_configured(self.dependencies.encoder(self.target, encryption))
         user_recipients = {*self.target.encryption.recipients, *self.dependencies.known_keys(encryption).recipients}
         if from_store := [recipient for recipient in encryption.recipients if recipient not in user_recipients]:
             self.note(
                 "note: no recipient (public key) is configured, so new snapshots will be encrypted to the same "
-                f"public key as an earlier snapshot ({plain(', '.join(from_store))}). If this key is not yours, "
+                f"public key as an earlier snapshot ({escape_unprintable(', '.join(from_store))}). If this key is not yours, "
                 "specify your public key with --recipient KEY or your private key with --identity FILE."
             )
         if encryption.recipients != self.target.encryption.recipients:
@@ -390,11 +401,11 @@ class Session:
 
     def _warn_about_old_key(self, derived_recipients: Sequence[str]) -> None:
         """Warn if the newest snapshot is encrypted only to other recipients, as it is after a key rotation."""
-        newest = read_catalogue(self.archive).newest
+        newest = read_catalog(self.archive).newest
         current = recipients_of(newest.manifest.stages) if newest is not None else frozenset()
         if current and current.isdisjoint(derived_recipients):
             self.note(
-                f"warning: this recovery will encrypt new snapshots to {plain(', '.join(derived_recipients))}, but "
+                f"warning: this recovery will encrypt new snapshots to {escape_unprintable(', '.join(derived_recipients))}, but "
                 "the newest snapshot uses a different key. If you have rotated the key, specify your current public "
                 "key with --recipient KEY."
             )
@@ -405,10 +416,10 @@ class Session:
         is_configured = not encryption.enabled or encryption.recipients or encryption.recipients_files
         if is_configured or self.store is None or not self._takes_snapshot(plan):
             return self
-        catalogue = read_catalogue(self.archive)
-        restored = (snapshot for snapshot in catalogue.everything if str(snapshot.id) == plan.facts.snapshot_id)
+        catalog = read_catalog(self.archive)
+        restored = (snapshot for snapshot in catalog.all_snapshots if str(snapshot.id) == plan.facts.snapshot_id)
         recipients = derive_recipients(
-            self.dependencies.known_keys(encryption), next(restored, catalogue.newest_proven)
+            self.dependencies.known_keys(encryption), next(restored, catalog.newest_verified)
         )
         return replace(
             self, target=self.target.replace(encryption=encryption.model_copy(update={"recipients": recipients}))
@@ -417,17 +428,17 @@ class Session:
     def _takes_snapshot(self, plan: Plan) -> bool:
         return not self.without_store and any(step.kind == "take-snapshot" for step in plan.steps)
 
-    def _find_lost(self, snapshot: Snapshot, *, put_back: Sequence[str] = ()) -> LostFiles:
+    def _find_lost_files(self, snapshot: Snapshot, *, put_back: Sequence[str] = ()) -> MissingCompanions:
         """Find the companion files that are missing from the nodes, and check whether the snapshot can supply them.
 
         `put_back` lists existing files to overwrite. If it is not empty, a failure to read the snapshot's companion
         files raises an error.
         """
         if self.control_plane is None or self.store is None:
-            return NOTHING_LOST
+            return NO_MISSING_COMPANIONS
         missing = find_missing_companions(self.control_plane, snapshot.manifest.companions, deadline=_FILE_SECONDS)
         if not missing and not put_back:
-            return NOTHING_LOST
+            return NO_MISSING_COMPANIONS
         facts = snapshot.manifest.companions
         replaced: Mapping[str, Mapping[str, str]] = {}
         try:
@@ -435,26 +446,28 @@ class Session:
             if facts is not None:
                 files = read_companions(self.archive, snapshot.id, facts, decoder=decoder)
                 if put_back:
-                    replaced = choose_files(self.control_plane, files, put_back, deadline=_FILE_SECONDS)
+                    replaced = choose_replacement_files(self.control_plane, files, put_back, deadline=_FILE_SECONDS)
         except EtcdDrError:
             if put_back:
                 raise
             facts = None  # the plan will instruct the user to restore the files manually
-        return LostFiles(missing, can_be_opened=facts is not None, replaced=replaced, snapshot_id=str(snapshot.id))
-
-    def facts_now(self, plan: Plan) -> PlanFacts:
-        """Assess the cluster again, and return the current values of the facts that the plan depends on."""
-        return facts_for(
-            plan, self._survey(plan.statements, lambda catalogue: catalogue.trusting(plan.trusted_unsigned))
+        return MissingCompanions(
+            missing, can_be_opened=facts is not None, replaced=replaced, snapshot_id=str(snapshot.id)
         )
 
-    def need_nodes(self, plan: Plan) -> None:
+    def current_facts(self, plan: Plan) -> PlanFacts:
+        """Assess the cluster again, and return the current values of the facts that the plan depends on."""
+        return current_plan_facts(
+            plan, self._assess_cluster(plan.statements, lambda catalog: catalog.with_trusted(plan.trusted_unsigned))
+        )
+
+    def require_nodes(self, plan: Plan) -> None:
         """Raise ConfigError if the plan has steps that run on nodes, but no nodes are configured."""
-        if plan.driven_nodes and self.target.talos is None:
-            self.target.need_control_plane()
+        if plan.required_nodes and self.target.talos is None:
+            self.target.require_control_plane()
 
     def ports(
-        self, *, trust_unsigned: Sequence[str] = (), ask_for_hands: Callable[[ByHand], bool] | None = None
+        self, *, trust_unsigned: Sequence[str] = (), confirm_manual_step: Callable[[ManualStep], bool] | None = None
     ) -> RecoveryPorts:
         """Return the dependencies for running, resuming or aborting a recovery.
 
@@ -462,16 +475,16 @@ class Session:
         prompts the user to perform a manual step.
         """
         dependencies = self.dependencies.for_execution(self, trust_unsigned=trust_unsigned)
-        return replace(dependencies, ask_for_hands=ask_for_hands)
+        return replace(dependencies, confirm_manual_step=confirm_manual_step)
 
     def journal(self) -> JournalStore:
         """Return the journal of the cluster's recoveries, opened for reading."""
         return self.dependencies.journal(self)
 
-    def _survey(
+    def _assess_cluster(
         self,
-        statements: Mapping[str, Statement],
-        apply_trust: Callable[[Catalogue], Catalogue] = lambda catalogue: catalogue,
-    ) -> Survey:
+        statements: Mapping[str, UserDeclaration],
+        apply_trust: Callable[[Catalog], Catalog] = lambda catalog: catalog,
+    ) -> AssessmentResult:
         dependencies = self.dependencies.for_assessment(self)
-        return assess_cluster(dependencies, self.layout, statements=statements, trusting=apply_trust)
+        return assess_cluster(dependencies, self.layout, statements=statements, apply_trust=apply_trust)

@@ -21,22 +21,22 @@ from pathlib import Path
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.source import TRAILER_BYTES
-from etcd_dr.domain.auth_users import LoginResult, known_users
-from etcd_dr.domain.changes.change_log import ChangeLog, Moment
+from etcd_dr.domain.auth_users import LoginResult, summarize_users
+from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
 from etcd_dr.domain.database import DatabaseStatus, Examination, HashKv
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.nodes.surroundings import closed_door, other_users
+from etcd_dr.domain.nodes.environment import find_login_problem, format_other_users
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.domain.nodes.talos import DATABASE_FILE
 from etcd_dr.domain.records import parse_record
-from etcd_dr.domain.recovery.candidate import LogMoment
-from etcd_dr.domain.recovery.journal import Facts
+from etcd_dr.domain.recovery.candidate import LogRestorePoint
+from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.steps import BuildData, FetchSnapshot, FetchSurvivor
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
-from etcd_dr.domain.snapshots.raised_revisions import LEAST_BUMP
+from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import moment
+from etcd_dr.domain.text import format_timestamp
 from etcd_dr.errors import (
     AccessDenied,
     EtcdDrError,
@@ -46,66 +46,66 @@ from etcd_dr.errors import (
     SnapshotDamaged,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.control_plane import TalosActor, TalosNode
+from etcd_dr.ports.control_plane import TalosAdmin, TalosNode
 from etcd_dr.ports.etcd import EtcdMember
-from etcd_dr.ports.machine import FileSink
-from etcd_dr.workflows.changes.build import fetch_moment
+from etcd_dr.ports.files import FileSink
+from etcd_dr.workflows.changes.build import fetch_restore_point
 from etcd_dr.workflows.changes.read import read_change_log
 from etcd_dr.workflows.pinning import pin_by_name
-from etcd_dr.workflows.recovery.work import Work
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
-from etcd_dr.workflows.snapshots.expectations import find_user, judge_login, read_users
+from etcd_dr.workflows.recovery.execution import RecoveryExecution
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.expectations import evaluate_login, find_user, read_users
 from etcd_dr.workflows.transfer import fetch_snapshot, receive_stream
 
 
-def source_file(execution: Work) -> Path:
+def source_file(execution: RecoveryExecution) -> Path:
     """Return the local path of the fetched database."""
-    return execution.place.path("source", "snapshot.db")
+    return execution.workspace.path("source", "snapshot.db")
 
 
-def is_fetched(step: FetchSnapshot | FetchSurvivor, execution: Work) -> bool:
+def is_fetched(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution) -> bool:
     """Return whether the fetched database exists locally, with the size and digest recorded in the journal."""
     facts = execution.recorder.progress.facts.get(step.id, {})
     path = source_file(execution)
-    if execution.place.size_bytes(path) != facts.get("size_bytes"):
+    if execution.workspace.size_bytes(path) != facts.get("size_bytes"):
         return False
-    return str(execution.place.digest(path)) == facts.get("digest")
+    return str(execution.workspace.digest(path)) == facts.get("digest")
 
 
-def fetch_stored(step: FetchSnapshot, execution: Work) -> Facts:
+def fetch_from_store(step: FetchSnapshot, execution: RecoveryExecution) -> StepFacts:
     """Download, decrypt and verify the snapshot. For point-in-time recovery, also replay the change log."""
     # The plan budgets disk space for one database per member, so skip the early copies if any directory is already
     # built.
-    has_disk_space = not execution.place.names(execution.place.directory / "built")
-    with execution.place.fetching(early_copies=_early_copies(execution) if has_disk_space else ()) as files:
+    has_disk_space = not execution.workspace.names(execution.workspace.directory / "built")
+    with execution.workspace.open_download(early_copies=early_copy_paths(execution) if has_disk_space else ()) as files:
         if step.moment is not None:
-            return _fetch_moment(step, step.moment, execution, files)
+            return _fetch_restore_point(step, step.moment, execution, files)
         return _fetch_snapshot(step, execution, files)
 
 
-def _early_copies(execution: Work) -> list[Path]:
+def early_copy_paths(execution: RecoveryExecution) -> list[Path]:
     """Return a database path for each member except the first, or no paths if the members can share one local file."""
-    if not platform_named(execution.plan.platform).takes_built_files:
+    if not get_platform(execution.plan.platform).uses_local_files:
         return []
     count = sum(isinstance(step, BuildData) for step in execution.plan.steps)
-    return [execution.place.path("source", f"copy-{number}.db") for number in range(1, count)]
+    return [execution.workspace.path("source", f"copy-{number}.db") for number in range(1, count)]
 
 
-def _fetch_snapshot(step: FetchSnapshot, execution: Work, files: FileSink) -> Facts:
-    manifest = _manifest(step, execution)
+def _fetch_snapshot(step: FetchSnapshot, execution: RecoveryExecution, files: FileSink) -> StepFacts:
+    manifest = read_source_manifest(step, execution)
     path = source_file(execution)
-    has_expected_size = execution.place.size_bytes(path) == manifest.database.size_bytes
-    if not has_expected_size or execution.place.digest(path) != manifest.plain_digest:
+    has_expected_size = execution.workspace.size_bytes(path) == manifest.database.size_bytes
+    if not has_expected_size or execution.workspace.digest(path) != manifest.plain_digest:
         fetch_snapshot(
             execution.archive(), manifest, path, decoder=execution.ports.tools.decoder, files=files, overwrite=True
         )
     # The digest covers the trailer, so the trailer's checksum does not need to be recomputed.
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)))
-    status = _sound(examination, subject=step.snapshot_id)
+    status = _require_intact(examination, subject=step.snapshot_id)
     expected_trailer = manifest.trailer_digest
     trailer = examination.trailer.digest
     if expected_trailer is not None and trailer != expected_trailer.hex:
-        raise _unusable(
+        raise _unusable_source_error(
             f"the snapshot's trailing checksum is {trailer}, but the snapshot manifest specifies "
             f"{expected_trailer.hex}",
             subject=step.snapshot_id,
@@ -113,80 +113,84 @@ def _fetch_snapshot(step: FetchSnapshot, execution: Work, files: FileSink) -> Fa
     expected = manifest.database.hash_kv
     actual = status.hash_kv
     if expected and actual and actual != HashKv(expected.hash, expected.revision, expected.compact_revision):
-        raise _unusable(
+        raise _unusable_source_error(
             f"the snapshot's hash (HashKV) is {actual.hash} at revision {actual.revision}, but the snapshot manifest "
             f"specifies {expected.hash} at revision {expected.revision}",
             subject=step.snapshot_id,
         )
     digest = manifest.plain_digest if examination.trailer.present else _append_trailer(execution, path)
-    return _fetched_facts(execution, path, examination, status, digest=digest) | _fit(step, execution, path)
+    return _fetched_facts(execution, path, examination, status, digest=digest) | _patch_database(step, execution, path)
 
 
-def _fetch_moment(step: FetchSnapshot, planned: LogMoment, execution: Work, files: FileSink) -> Facts:
+def _fetch_restore_point(
+    step: FetchSnapshot, planned: LogRestorePoint, execution: RecoveryExecution, files: FileSink
+) -> StepFacts:
     """Build the database for a restore point, and verify it against the plan and any earlier run's hash."""
-    manifest = _manifest(step, execution)
+    manifest = read_source_manifest(step, execution)
     path = source_file(execution)
     previous_facts = execution.recorder.progress.facts.get(step.id, {})
     if not (previous_facts and is_fetched(step, execution)):
-        _build_planned(planned, manifest, path, work=execution, files=files)
+        _replay_change_log(planned, manifest, path, execution=execution, files=files)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)), check_trailer=True)
-    status = _sound(examination, subject=f"{step.snapshot_id} with the change log applied")
+    status = _require_intact(examination, subject=f"{step.snapshot_id} with the change log applied")
     if status.current_revision != planned.revision:
-        raise _unusable(
+        raise _unusable_source_error(
             f"the restored database is at revision {status.current_revision}, but the plan expects revision "
             f"{planned.revision}",
             subject=step.snapshot_id,
         )
-    facts = _fetched_facts(execution, path, examination, status, digest=_digest(execution, path))
+    facts = _fetched_facts(execution, path, examination, status, digest=_file_digest(execution, path))
     if previous_facts.get("hash") not in (None, facts["hash"]):
-        raise _unusable(
+        raise _unusable_source_error(
             "the rebuilt database differs from the database that this recovery built earlier (HashKV "
             f"{facts['hash']} instead of {previous_facts['hash']})",
             subject=step.snapshot_id,
         )
-    return facts | {"changes": planned.changes} | _fit(step, execution, path)
+    return facts | {"changes": planned.changes} | _patch_database(step, execution, path)
 
 
-def _build_planned(planned: LogMoment, manifest: Manifest, path: Path, *, work: Work, files: FileSink) -> None:
+def _replay_change_log(
+    planned: LogRestorePoint, manifest: Manifest, path: Path, *, execution: RecoveryExecution, files: FileSink
+) -> None:
     """Write the database at the planned restore point to `path`, overwriting any existing file.
 
     Raises SnapshotDamaged if the change log no longer matches the plan.
     """
-    archive = work.archive()
+    archive = execution.archive()
     snapshot = Snapshot.of(manifest)
     log = read_change_log(archive)
-    catalog = read_catalogue(archive)
-    if _find(planned, snapshot, log) is None:
-        raise _changed(
+    catalog = read_catalog(archive)
+    if _find_restore_point(planned, snapshot, log) is None:
+        raise _change_log_error(
             manifest,
             f"cannot restore to revision {planned.revision} because some of the required change log segments are no "
             "longer available",
         )
-    restore_point = _find(planned, snapshot, log.believing(catalog.snapshots))
+    restore_point = _find_restore_point(planned, snapshot, log.without_mismatches(catalog.snapshots))
     if restore_point is None:
-        raise _changed(
+        raise _change_log_error(
             manifest,
             f"cannot restore to revision {planned.revision} because the change log is unreliable: replaying it does "
             "not reproduce the data in a later snapshot",
         )
-    decoder = work.ports.tools.decoder
-    built = fetch_moment(
+    decoder = execution.ports.tools.decoder
+    built = fetch_restore_point(
         restore_point, path, archive=archive, decoder=decoder, files=files, overwrite=True, with_digest=True
     )
     if built.changes_digest != planned.digest:
-        raise _changed(
+        raise _change_log_error(
             manifest,
             f"the change log was modified after the plan was created (its digest is {built.changes_digest}, but the "
             f"plan expects {planned.digest})",
         )
 
 
-def _find(planned: LogMoment, snapshot: Snapshot, log: ChangeLog) -> Moment | None:
-    recording = ChangeLog(tuple(span for span in log.spans if str(span.stretch) == planned.stretch))
+def _find_restore_point(planned: LogRestorePoint, snapshot: Snapshot, log: ChangeLog) -> RestorePoint | None:
+    recording = ChangeLog(tuple(span for span in log.spans if str(span.recording_id) == planned.stretch))
     return recording.at_revision(planned.revision, [snapshot])
 
 
-def _changed(manifest: Manifest, message: str) -> SnapshotDamaged:
+def _change_log_error(manifest: Manifest, message: str) -> SnapshotDamaged:
     return SnapshotDamaged(
         message,
         subject=f"change log after snapshot {manifest.snapshot_id}",
@@ -199,7 +203,7 @@ def _changed(manifest: Manifest, message: str) -> SnapshotDamaged:
     )
 
 
-def _manifest(step: FetchSnapshot, execution: Work) -> Manifest:
+def read_source_manifest(step: FetchSnapshot, execution: RecoveryExecution) -> Manifest:
     """Read the source snapshot's manifest. Raises SnapshotDamaged if its data digest differs from the plan's."""
     archive = execution.archive()
     store = archive.store
@@ -220,21 +224,21 @@ def _manifest(step: FetchSnapshot, execution: Work) -> Manifest:
     return manifest
 
 
-def fetch_survivor(step: FetchSurvivor, execution: Work) -> Facts:
+def fetch_survivor(step: FetchSurvivor, execution: RecoveryExecution) -> StepFacts:
     """Copy a surviving member's database through the etcd API, or from its node if the API is unavailable."""
     path = source_file(execution)
     streamed = _stream_survivor(step, execution, path) if step.endpoint else None
     digest = streamed or _read_survivor(step, execution, path)
     examination = boltdb.examine(path, with_hash_kv=True, before_bump=bool(planned_bump(execution)), check_trailer=True)
-    status = _sound(examination, subject=f"member {step.member}")
-    is_equal = _equals_live(step, execution, path, status) if streamed else None
+    status = _require_intact(examination, subject=f"member {step.member}")
+    is_equal = _compare_with_live_hash(step, execution, path, status) if streamed else None
     if not examination.trailer.present:
         digest = _append_trailer(execution, path)
     facts = _fetched_facts(execution, path, examination, status, digest=digest)
-    return facts | {"member": step.member, "equals_live_hash": is_equal} | _fit(step, execution, path)
+    return facts | {"member": step.member, "equals_live_hash": is_equal} | _patch_database(step, execution, path)
 
 
-def _stream_survivor(step: FetchSurvivor, execution: Work, path: Path) -> Digest | None:
+def _stream_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path) -> Digest | None:
     """Save a snapshot of the surviving member and return its digest, or None if the etcd API fails."""
     try:
         with execution.member(step.endpoint) as member:
@@ -246,7 +250,9 @@ def _stream_survivor(step: FetchSurvivor, execution: Work, path: Path) -> Digest
         return None
 
 
-def _equals_live(step: FetchSurvivor, execution: Work, path: Path, status: DatabaseStatus) -> bool | None:
+def _compare_with_live_hash(
+    step: FetchSurvivor, execution: RecoveryExecution, path: Path, status: DatabaseStatus
+) -> bool | None:
     """Compare the copied database with the running member's HashKV.
 
     Return True if the hashes match, or None if they cannot be compared. Raises SnapshotDamaged if they differ. A member
@@ -262,7 +268,7 @@ def _equals_live(step: FetchSurvivor, execution: Work, path: Path, status: Datab
         execution.warn("recovery.survivor_not_compared", node=step.node or step.member, error=error)
         return None
     if local.hash != live.hash:
-        raise _unusable(
+        raise _unusable_source_error(
             f"the copied database has hash (HashKV) {local.hash} at revision {live.revision}, but the running member "
             f"reports {live.hash}",
             subject=f"member {step.member}",
@@ -270,7 +276,7 @@ def _equals_live(step: FetchSurvivor, execution: Work, path: Path, status: Datab
     return True
 
 
-def _read_survivor(step: FetchSurvivor, execution: Work, path: Path) -> Digest:
+def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path) -> Digest:
     """Copy the surviving member's database file from its node, and return its digest.
 
     etcd is stopped first, unless the database is not visible on disk. In that case, the running process may hold the
@@ -284,13 +290,13 @@ def _read_survivor(step: FetchSurvivor, execution: Work, path: Path) -> Digest:
             return save_talos_file(execution, talos, DATABASE_FILE, path)[0]
     node = execution.node(step.node)
     limits = execution.limits
-    data = node.look(deadline=limits.node_deadline).data
+    data = node.inspect(deadline=limits.node_deadline).data
     was_set_aside = execution.facts_of("set-data-aside", node=step.node) is not None
-    is_on_disk = data is not None and data.database_bytes is not None and not data.lives_in_process
+    is_on_disk = data is not None and data.database_bytes is not None and not data.is_lost_on_exit
     if is_on_disk or was_set_aside:
         node.stop_etcd(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
     if was_set_aside:
-        node.put_data_back(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
+        node.revert_data(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
     digest, _ = execution.save(path, lambda write: node.read_database(write, deadline=limits.copy_deadline()))
     if was_set_aside:
         node.set_data_aside(recovery_id=execution.recovery_id, deadline=limits.node_deadline)
@@ -298,7 +304,7 @@ def _read_survivor(step: FetchSurvivor, execution: Work, path: Path) -> Digest:
 
 
 def save_snapshot(
-    execution: Work, member: EtcdMember | TalosNode, path: Path, *, subject: str, size_bytes: int
+    execution: RecoveryExecution, member: EtcdMember | TalosNode, path: Path, *, subject: str, size_bytes: int
 ) -> Digest:
     """Stream a snapshot from a member to `path`, verify the stream and return its digest."""
     limits = execution.limits.snapshot
@@ -312,14 +318,14 @@ def save_snapshot(
 
 
 def save_talos_file(
-    execution: Work, node: TalosActor, source: str, path: Path, *, at_least: int = 0
+    execution: RecoveryExecution, node: TalosAdmin, source: str, path: Path, *, min_bytes: int = 0
 ) -> tuple[Digest, int]:
     """Download a file from a Talos node, and return its digest and size.
 
     The caller must check for truncation, because Talos reports a failed read as the end of the file.
     """
     limits = execution.limits
-    total_deadline = max(limits.copy_deadline(), limits.copy_deadline(at_least))
+    total_deadline = max(limits.copy_deadline(), limits.copy_deadline(min_bytes))
 
     def send(write: Callable[[bytes], object]) -> None:
         with (
@@ -332,23 +338,23 @@ def save_talos_file(
     return execution.save(path, send)
 
 
-def _fit(step: FetchSnapshot | FetchSurvivor, execution: Work, path: Path) -> Facts:
+def _patch_database(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution, path: Path) -> StepFacts:
     """Update the password and cancel any unfinished downgrade in the fetched database.
 
     Return the journal fields that describe the changes, including the new digest.
     """
-    facts = _fit_login(step, execution, path)
+    facts = _patch_password(step, execution, path)
     was_changed = facts.get("login_result") == LoginResult.CHANGED
     if (patch := boltdb.end_of_downgrade(path)) is not None:
         offset, body = patch
-        size_bytes = (execution.place.size_bytes(path) or 0) - (0 if was_changed else TRAILER_BYTES)
-        execution.place.replace(path, body, at=offset, size_bytes=size_bytes)
+        size_bytes = (execution.workspace.size_bytes(path) or 0) - (0 if was_changed else TRAILER_BYTES)
+        execution.workspace.replace(path, body, at=offset, size_bytes=size_bytes)
         facts = {**facts, "ended_downgrade": True}
         was_changed = True
     return {**facts, "digest": str(_append_trailer(execution, path))} if was_changed else facts
 
 
-def _fit_login(step: FetchSnapshot | FetchSurvivor, execution: Work, path: Path) -> Facts:
+def _patch_password(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution, path: Path) -> StepFacts:
     """Set the configured user's password in the database if it differs, and return the result for the journal.
 
     Changing the password removes the file's checksum trailer. Raises RecoveryError if logging in to the restored
@@ -359,21 +365,23 @@ def _fit_login(step: FetchSnapshot | FetchSurvivor, execution: Work, path: Path)
     if users is None or login is None:
         return {}
     name = login.in_use.user
-    result = judge_login(users, login) if name else None
-    user_summary = known_users(users, login=name, result=result)
-    problem, remedy = closed_door(login.in_use, user_summary)
+    result = evaluate_login(users, login) if name else None
+    user_summary = summarize_users(users, login=name, result=result)
+    problem, remedy = find_login_problem(login.in_use, user_summary)
     if problem:
         raise RecoveryError(
             problem, subject=execution.plan.cluster, next_step=hint("This step did not change any node.", remedy)
         )
     user = find_user(users, name)
     if user is not None and result is LoginResult.CHANGED:
-        size_bytes = execution.place.size_bytes(path) or 0
-        execution.place.replace(path, login.hashed(), at=user.offset, size_bytes=size_bytes - TRAILER_BYTES)
-    return {"login": name, "login_result": result, "other_users": other_users(user_summary, name)} if name else {}
+        size_bytes = execution.workspace.size_bytes(path) or 0
+        execution.workspace.replace(path, login.hash_password(), at=user.offset, size_bytes=size_bytes - TRAILER_BYTES)
+    return (
+        {"login": name, "login_result": result, "other_users": format_other_users(user_summary, name)} if name else {}
+    )
 
 
-def old_passwords(execution: Work) -> str:
+def reverted_password_hint(execution: RecoveryExecution) -> str:
     """Return the hint for a login failure after a restore, or "" if no snapshot was restored or no user is set."""
     source = execution.plan.source
     login = execution.ports.tools.login
@@ -381,7 +389,7 @@ def old_passwords(execution: Work) -> str:
         return ""
     if execution.facts_of("place-data") is None:  # The members still have their original data.
         return ""
-    taken_at = moment(SnapshotId.parse(source.name).taken_at)
+    taken_at = format_timestamp(SnapshotId.parse(source.name).taken_at)
     return (
         f"The restore reverted etcd passwords to their values at {taken_at}, which may have caused the login failure. "
         f"Save the old password of user {login.in_use.user} in a file. Specify the file with etcd.password_file or "
@@ -389,9 +397,9 @@ def old_passwords(execution: Work) -> str:
     )
 
 
-def explained(error: EtcdDrError, execution: Work) -> EtcdDrError:
+def with_password_hint(error: EtcdDrError, execution: RecoveryExecution) -> EtcdDrError:
     """Return the error, with advice about reverted passwords if it is a login failure after a restore."""
-    advice = old_passwords(execution) if isinstance(error, AccessDenied) else ""
+    advice = reverted_password_hint(execution) if isinstance(error, AccessDenied) else ""
     if not advice:
         return error
     extended_error = AccessDenied(
@@ -401,29 +409,31 @@ def explained(error: EtcdDrError, execution: Work) -> EtcdDrError:
     return extended_error
 
 
-def _append_trailer(execution: Work, path: Path) -> Digest:
+def _append_trailer(execution: RecoveryExecution, path: Path) -> Digest:
     """Append the SHA-256 trailer that etcdutl requires to a verified database, and return the new digest."""
-    execution.place.append(path, bytes.fromhex(_digest(execution, path).hex))
-    return _digest(execution, path)
+    execution.workspace.append(path, bytes.fromhex(_file_digest(execution, path).hex))
+    return _file_digest(execution, path)
 
 
-def _digest(execution: Work, path: Path) -> Digest:
-    digest = execution.place.digest(path)
+def _file_digest(execution: RecoveryExecution, path: Path) -> Digest:
+    digest = execution.workspace.digest(path)
     if digest is None:
         raise NodeError("the file disappeared after it was read", subject=str(path))
     return digest
 
 
-def _sound(examination: Examination, *, subject: str) -> DatabaseStatus:
+def _require_intact(examination: Examination, *, subject: str) -> DatabaseStatus:
     """Return the database's status. Raises SnapshotDamaged, describing the first error, if it is damaged."""
     if examination.status is None or not examination.is_intact:
         first = examination.errors[0] if examination.errors else None
-        details = f"{first.code} at {first.where}: {first.detail}" if first else "the file could not be read completely"
-        raise _unusable(f"the database is damaged: {details}", subject=subject)
+        details = (
+            f"{first.code} at {first.location}: {first.detail}" if first else "the file could not be read completely"
+        )
+        raise _unusable_source_error(f"the database is damaged: {details}", subject=subject)
     return examination.status
 
 
-def _unusable(message: str, *, subject: str) -> SnapshotDamaged:
+def _unusable_source_error(message: str, *, subject: str) -> SnapshotDamaged:
     next_step = hint(
         "This data cannot be used for the recovery. Abort the recovery, then create a plan with another source:",
         ShellCommand("etcd-dr recover abort"),
@@ -433,12 +443,12 @@ def _unusable(message: str, *, subject: str) -> SnapshotDamaged:
 
 
 def _fetched_facts(
-    execution: Work, path: Path, examination: Examination, status: DatabaseStatus, *, digest: Digest
-) -> Facts:
+    execution: RecoveryExecution, path: Path, examination: Examination, status: DatabaseStatus, *, digest: Digest
+) -> StepFacts:
     """Return the properties of the source database that later steps read from the journal."""
-    facts: Facts = {
+    facts: StepFacts = {
         "digest": str(digest),
-        "size_bytes": execution.place.size_bytes(path),
+        "size_bytes": execution.workspace.size_bytes(path),
         "revision": status.current_revision,
         "last_record": status.revision,
         "compact_revision": status.compact_revision,
@@ -453,10 +463,10 @@ def _fetched_facts(
         return facts
     # If the source revision was unknown during planning, as for a Talos survivor, `bump` is the target revision.
     if source is not None and source.revision is None:
-        bump = max(LEAST_BUMP, bump - status.current_revision)
+        bump = max(MIN_BUMP, bump - status.current_revision)
     return facts | {"hash_compacted": status.hash_before_bump, "bump_revision": bump}
 
 
-def planned_bump(execution: Work) -> int | None:
+def planned_bump(execution: RecoveryExecution) -> int | None:
     """Return the planned revision bump, or None if the plan builds no data directories."""
     return next((step.bump_revision for step in execution.plan.steps if isinstance(step, BuildData)), None)

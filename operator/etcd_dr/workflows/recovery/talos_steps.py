@@ -22,11 +22,11 @@ from pathlib import Path
 from typing import Any
 
 from etcd_dr import boltdb
-from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.database import DATABASE
-from etcd_dr.domain.members.observation import Answer
-from etcd_dr.domain.nodes.disk_space import shortages
-from etcd_dr.domain.nodes.etcd import refuse_forced
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.database import MEMBER_DATABASE_PATH
+from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.nodes.disk_space import find_disk_shortages
+from etcd_dr.domain.nodes.etcd import raise_if_forces_new_cluster
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import (
     BOOT_ID_FILE,
@@ -38,13 +38,13 @@ from etcd_dr.domain.nodes.talos import (
     is_time_synced,
 )
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.candidate import Way
-from etcd_dr.domain.recovery.journal import Facts
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.journal import StepFacts
 from etcd_dr.domain.recovery.talos import (
     IN_CONTAINER,
     REPLACE_CONTAINER,
     SAVE_AND_REPLACE_CONTAINERS,
-    restart_containers,
+    restart_containers_hint,
 )
 from etcd_dr.errors import (
     EtcdError,
@@ -57,15 +57,15 @@ from etcd_dr.errors import (
     VerificationFailed,
 )
 from etcd_dr.hints import ShellCommand, hint
-from etcd_dr.ports.control_plane import TalosActor, TalosFleet, TalosNode
-from etcd_dr.workflows.nodes.examine import QUESTIONS
+from etcd_dr.ports.control_plane import TalosAdmin, TalosFleet, TalosNode
+from etcd_dr.workflows.nodes.examine import TALOS_QUERIES
 from etcd_dr.workflows.recovery.data_directories import built_directory
-from etcd_dr.workflows.recovery.node_steps import check_this_machine
+from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
+from etcd_dr.workflows.recovery.node_steps import check_local_machine
 from etcd_dr.workflows.recovery.source_data import save_talos_file
-from etcd_dr.workflows.recovery.work import NotYet, Work
 
 PLATFORM = "talos"
-_ASKED = (
+_BASE_QUERIES = (
     "version",
     "machine_type",
     "mounts",
@@ -75,20 +75,20 @@ _ASKED = (
     "machine_status",
     "time_status",
 )
-_TRIES = 3
-_ALLOTTED = re.compile(r"wal/\d+\.tmp")
+_MAX_COPY_ATTEMPTS = 3
+_PREALLOCATED_WAL = re.compile(r"wal/\d+\.tmp")
 # In Talos 1.12 and earlier, a bootstrap briefly puts the etcd service in the Failed state with this message.
-_STOPPED_FIRST = "context canceled"
-_ROUNDS = 4
-_UPLOADS = 4
-_PIECE_BYTES = 256 << 10
-_REFUSED_SECONDS = 120.0
+_BOOTSTRAP_RESTART_MESSAGE = "context canceled"
+_MAX_BOOTSTRAP_ATTEMPTS = 4
+_MAX_UPLOAD_ATTEMPTS = 4
+_CHUNK_BYTES = 256 << 10
+_NOT_READY_TIMEOUT_SECONDS = 120.0
 """How long to retry a request that Talos rejects with `not ready yet`."""
-_UNANSWERED = (MemberUnreachable, MemberTimeout, StreamBroken)
+_CONNECTION_ERRORS = (MemberUnreachable, MemberTimeout, StreamBroken)
 
 
 @dataclass(frozen=True, slots=True)
-class SeenTalosNode:
+class ReadOnlyTalosNode:
     """A `SeenNode` that inspects a node through the Talos API."""
 
     name: str
@@ -96,15 +96,17 @@ class SeenTalosNode:
     call_deadline: float
 
     @property
-    def place(self) -> str:
+    def location(self) -> str:
         return f"talos {self.name}"
 
-    def look(self, *, deadline: float) -> NodeReport:
+    def inspect(self, *, deadline: float) -> NodeReport:
         with closing(self.fleet.open(self.name)) as node:
-            return NodeReport.of_talos(look_at(node, name=self.name, deadline=min(deadline / 3, self.call_deadline)))
+            return NodeReport.from_talos(
+                read_talos_report(node, name=self.name, deadline=min(deadline / 3, self.call_deadline))
+            )
 
 
-class SeenTalosNodes:
+class ReadOnlyTalosControlPlane:
     """A `SeenControlPlane` for Talos. The node list is fetched on first use and cached."""
 
     platform = PLATFORM
@@ -114,59 +116,59 @@ class SeenTalosNodes:
         self._call_deadline = call_deadline
 
     @cached_property
-    def nodes(self) -> Sequence[SeenTalosNode]:
+    def nodes(self) -> Sequence[ReadOnlyTalosNode]:
         names = dict.fromkeys(address.removesuffix(":50000") for address in self._fleet.nodes())
-        return tuple(SeenTalosNode(name, self._fleet, self._call_deadline) for name in names)
+        return tuple(ReadOnlyTalosNode(name, self._fleet, self._call_deadline) for name in names)
 
 
-def look_at(node: TalosNode, *, name: str, deadline: float, is_assessed: bool = True) -> TalosReport:
+def read_talos_report(node: TalosNode, *, name: str, deadline: float, for_assessment: bool = True) -> TalosReport:
     """Query a Talos node's state. Raises EtcdError if its services cannot be listed.
 
     `deadline` applies to each request. Steps that poll set `for_assessment` to False to skip the clock and the member
     list. The clock is only needed to date log lines, and the member list request times out if there is no quorum.
     """
-    services: tuple[ServiceReport, ...] = QUESTIONS["services"](node, deadline)
+    services: tuple[ServiceReport, ...] = TALOS_QUERIES["services"](node, deadline)
     etcd = next((service for service in services if service.id == "etcd"), None)
-    queries = list(_ASKED)
+    queries = list(_BASE_QUERIES)
     if etcd is not None:
         queries.append("etcd_log")
-        if is_assessed:
+        if for_assessment:
             queries.append("clock")
             if etcd.state == "Running":
                 queries.append("members")
 
-    def run_query(query: str) -> Answer[Any]:
+    def run_query(query: str) -> ProbeResult[Any]:
         try:
-            return Answer(QUESTIONS[query](node, deadline))
+            return ProbeResult(TALOS_QUERIES[query](node, deadline))
         except EtcdError as error:
-            return Answer.failed(Failure.of(error))
+            return ProbeResult.failed(Failure.of(error))
 
     with ThreadPoolExecutor(8, thread_name_prefix="look") as pool:
         results = dict(zip(queries, pool.map(run_query, queries), strict=True))
     if "clock" in results and not results["clock"].is_known:
         del results["clock"]  # The local clock is accurate enough to date the log lines.
-    return TalosReport(name, services=Answer(services), **results)
+    return TalosReport(name, services=ProbeResult(services), **results)
 
 
-def look_at_node(execution: Work, name: str) -> TalosReport:
+def inspect_talos_node(execution: RecoveryExecution, name: str) -> TalosReport:
     """Return the current state of a Talos node. Raises EtcdError if the node cannot be queried."""
     with execution.talos(name) as node:
-        return look_at(node, name=name, deadline=execution.limits.call_deadline, is_assessed=False)
+        return read_talos_report(node, name=name, deadline=execution.limits.call_deadline, for_assessment=False)
 
 
-def boot_id(execution: Work, name: str) -> str:
+def read_boot_id(execution: RecoveryExecution, name: str) -> str:
     """Return the kernel's boot ID, which changes on every boot (proc(5), random/boot_id). Requires os:admin."""
     with execution.talos(name) as node:
         body = node.read_file(BOOT_ID_FILE, limit_bytes=128, deadline=execution.limits.call_deadline)
     return body.decode("ascii", "replace").strip()
 
 
-def service_text(talos: TalosReport) -> str:
+def describe_etcd_service(talos: TalosReport) -> str:
     """Return the state and status message of the etcd service, as reported by Talos."""
-    return f"etcd is {talos.etcd.state or 'unknown'}: {talos.etcd.text}"
+    return f"etcd is {talos.etcd.state or 'unknown'}: {talos.etcd.latest_event_message}"
 
 
-def is_serving(execution: Work, name: str, talos: TalosReport) -> bool:
+def is_serving(execution: RecoveryExecution, name: str, talos: TalosReport) -> bool:
     """Return whether etcd is running on the node and has quorum.
 
     Talos runs its health check only 5 s after startup and then every 20 s. To avoid that delay, this function performs
@@ -184,20 +186,20 @@ def is_serving(execution: Work, name: str, talos: TalosReport) -> bool:
 
 
 def has_failed(talos: TalosReport) -> bool:
-    return talos.etcd.state == "Failed" and _STOPPED_FIRST not in talos.etcd.text
+    return talos.etcd.state == "Failed" and _BOOTSTRAP_RESTART_MESSAGE not in talos.etcd.latest_event_message
 
 
-def preflight(step: steps.TalosPreflight, execution: Work) -> Facts:
+def preflight(step: steps.TalosPreflight, execution: RecoveryExecution) -> StepFacts:
     """Check the local machine and all Talos nodes, and return the nodes' boot IDs for the journal."""
-    facts = check_this_machine(step, execution)
+    facts = check_local_machine(step, execution)
     with ThreadPoolExecutor(execution.limits.parallel_steps, thread_name_prefix="preflight") as pool:
         futures = {name: pool.submit(_check_node, name, step, execution) for name in step.nodes}
     return facts | {f"boot_id of {name}": future.result() for name, future in futures.items()}
 
 
-def _check_node(name: str, step: steps.TalosPreflight, execution: Work) -> str:
+def _check_node(name: str, step: steps.TalosPreflight, execution: RecoveryExecution) -> str:
     """Check that the plan can run on the node, and return its boot ID."""
-    talos = look_at_node(execution, name)
+    talos = inspect_talos_node(execution, name)
     if talos.machine_type.value in ("init", "worker"):
         raise NodeFault(
             f"the node has machine type {talos.machine_type.value}, but a recovery requires controlplane",
@@ -211,31 +213,31 @@ def _check_node(name: str, step: steps.TalosPreflight, execution: Work) -> str:
         )
     _check_container(name, talos, execution)
     if name == step.target:
-        _check_room(name, talos, execution)
-    refuse_forced(talos.launch, node=name)
-    return boot_id(execution, name)
+        _check_disk_space(name, talos, execution)
+    raise_if_forces_new_cluster(talos.launch, node=name)
+    return read_boot_id(execution, name)
 
 
-def _check_container(name: str, talos: TalosReport, execution: Work) -> None:
+def _check_container(name: str, talos: TalosReport, execution: RecoveryExecution) -> None:
     """Raise NodeFault if the plan would wipe or reboot a node that runs in a container."""
-    is_wiped = _is_wiped(name, execution)
+    is_wiped = _will_be_wiped(name, execution)
     is_rebooted = any(isinstance(step, steps.TalosReboot) and step.node == name for step in execution.plan.steps)
     if talos.release.is_container and (is_wiped or is_rebooted):
         container = talos.launch.member_name if talos.launch is not None else "NAME"
-        advice = SAVE_AND_REPLACE_CONTAINERS if is_wiped else restart_containers([container])
+        advice = SAVE_AND_REPLACE_CONTAINERS if is_wiped else restart_containers_hint([container])
         raise NodeFault(IN_CONTAINER, subject=name, next_step=hint("Nothing has been changed yet.", advice))
 
 
-def _is_wiped(name: str, execution: Work) -> bool:
+def _will_be_wiped(name: str, execution: RecoveryExecution) -> bool:
     return any(isinstance(step, steps.TalosWipe) and step.node == name for step in execution.plan.steps)
 
 
-def _check_room(name: str, talos: TalosReport, execution: Work) -> None:
+def _check_disk_space(name: str, talos: TalosReport, execution: RecoveryExecution) -> None:
     """Raise NodeFault if the node does not have enough disk space for the snapshot and the restored data."""
     source = execution.plan.source
     size_bytes = (source.plain_size_bytes or 0) if source is not None else 0
-    is_wiped = _is_wiped(name, execution)
-    for shortage in shortages(talos, source_bytes=size_bytes, is_wiped=is_wiped):
+    is_wiped = _will_be_wiped(name, execution)
+    for shortage in find_disk_shortages(talos, source_bytes=size_bytes, is_wiped=is_wiped):
         raise NodeFault(
             f"not enough disk space on {shortage.mounted_on}: the recovery requires {shortage.needed_bytes} bytes, but "
             f"only {shortage.free_bytes} bytes {'will be free after the wipe' if is_wiped else 'are free'}",
@@ -246,11 +248,11 @@ def _check_room(name: str, talos: TalosReport, execution: Work) -> None:
         )
 
 
-def _first_boot(execution: Work, name: str) -> object:
+def _preflight_boot_id(execution: RecoveryExecution, name: str) -> object:
     return (execution.facts_of("talos-preflight") or {}).get(f"boot_id of {name}")
 
 
-def copy_data(step: steps.TalosCopyData, execution: Work) -> Facts:
+def copy_data(step: steps.TalosCopyData, execution: RecoveryExecution) -> StepFacts:
     """Back up the files in the node's etcd data directory to the local workspace.
 
     The preallocated WAL file is skipped, because its 64 MB contain no entries (wal/file_pipeline.go).
@@ -263,10 +265,10 @@ def copy_data(step: steps.TalosCopyData, execution: Work) -> Facts:
             )
             for entry in listing or ():
                 name = f"{subdirectory}/{entry.name.rpartition('/')[2]}"
-                if not entry.is_directory and not _ALLOTTED.fullmatch(name):
-                    sizes[name] = _copy_file(step, execution, node, name, at_least=entry.size_bytes)
-    database = execution.place.path("copies", step.node, "snap", "db")
-    digest = execution.place.digest(database)
+                if not entry.is_directory and not _PREALLOCATED_WAL.fullmatch(name):
+                    sizes[name] = _copy_file(step, execution, node, name, min_bytes=entry.size_bytes)
+    database = execution.workspace.path("copies", step.node, "snap", "db")
+    digest = execution.workspace.digest(database)
     if digest is None:
         raise NodeFault(
             "the node has no database to copy",
@@ -278,43 +280,45 @@ def copy_data(step: steps.TalosCopyData, execution: Work) -> Facts:
         "digest": str(digest),
         "size_bytes": sum(sizes.values()),
         "files": len(sizes),
-        "copy": str(execution.place.path("copies", step.node)),
+        "copy": str(execution.workspace.path("copies", step.node)),
         "database_is_whole": examination.is_intact,
         "revision": examination.status.current_revision if examination.status else None,
     }
 
 
-def _copy_file(step: steps.TalosCopyData, execution: Work, node: TalosActor, name: str, *, at_least: int) -> int:
+def _copy_file(
+    step: steps.TalosCopyData, execution: RecoveryExecution, node: TalosAdmin, name: str, *, min_bytes: int
+) -> int:
     """Download one file from the data directory, and return its size.
 
     Talos does not report truncated reads, so a download shorter than `min_bytes` is retried. Raises NodeFault if every
     attempt is truncated.
     """
-    path = execution.place.path("copies", step.node, *name.split("/"))
+    path = execution.workspace.path("copies", step.node, *name.split("/"))
     size_bytes = 0
-    for _ in range(_TRIES):
+    for _ in range(_MAX_COPY_ATTEMPTS):
         digest, size_bytes = save_talos_file(
-            execution, node, f"{DATA_DIRECTORY}/member/{name}", path, at_least=at_least
+            execution, node, f"{DATA_DIRECTORY}/member/{name}", path, min_bytes=min_bytes
         )
-        if size_bytes >= at_least:
-            if digest != execution.place.digest(path):
+        if size_bytes >= min_bytes:
+            if digest != execution.workspace.digest(path):
                 raise NodeFault(
                     f"the local copy of {name} does not match the data read from the node", subject=step.node
                 )
             return size_bytes
-    raise NodeFault(f"received only {size_bytes} of {at_least} bytes of {name}", subject=step.node)
+    raise NodeFault(f"received only {size_bytes} of {min_bytes} bytes of {name}", subject=step.node)
 
 
-def wipe(step: steps.TalosWipe, execution: Work) -> Facts:
+def wipe(step: steps.TalosWipe, execution: RecoveryExecution) -> StepFacts:
     """Reset the node and wait for it to reboot, unless it has no etcd data and etcd is not running."""
-    talos = look_at_node(execution, step.node)
-    boot = boot_id(execution, step.node)
+    talos = inspect_talos_node(execution, step.node)
+    boot = read_boot_id(execution, step.node)
     if talos.has_data is False and talos.etcd.state != "Running":
-        return {"boot_id": boot, "was_reset": boot != _first_boot(execution, step.node)}
+        return {"boot_id": boot, "was_reset": boot != _preflight_boot_id(execution, step.node)}
     return {"boot_id": reset_and_wait(step.node, step.labels, execution, boot=boot), "was_reset": True}
 
 
-def reset_and_wait(name: str, labels: tuple[str, ...], execution: Work, *, boot: str) -> str:
+def reset_and_wait(name: str, labels: tuple[str, ...], execution: RecoveryExecution, *, boot: str) -> str:
     """Wipe the given partitions, wait until the boot ID differs from `boot`, and return the new boot ID.
 
     Raises NodeFault if the node still has its etcd data after the reboot.
@@ -327,12 +331,12 @@ def reset_and_wait(name: str, labels: tuple[str, ...], execution: Work, *, boot:
             execution.warn("recovery.reset_unanswered", node=name, error=error)
 
     def check() -> str:
-        current_boot = _next_boot(execution, name, after=boot)
-        talos = look_at_node(execution, name)
-        if execution.plan.way is Way.REPLACE:
+        current_boot = _require_new_boot_id(execution, name, previous=boot)
+        talos = inspect_talos_node(execution, name)
+        if execution.plan.method is RecoveryMethod.REPLACE:
             return current_boot
         if talos.etcd.state not in RECOVERABLE_STATES:
-            raise NotYet(f"{name}: {service_text(talos)}")
+            raise ConditionNotMet(f"{name}: {describe_etcd_service(talos)}")
         if talos.has_data is not False:
             raise NodeFault(
                 "the node rebooted, but the reset did not wipe its etcd data",
@@ -349,56 +353,56 @@ def reset_and_wait(name: str, labels: tuple[str, ...], execution: Work, *, boot:
     return execution.retry(check, seconds=limits.reboot_deadline)
 
 
-def _next_boot(execution: Work, name: str, *, after: object) -> str:
+def _require_new_boot_id(execution: RecoveryExecution, name: str, *, previous: object) -> str:
     """Return the node's boot ID. Raises `NotYet` if the node has not rebooted."""
-    current_boot = boot_id(execution, name)
-    if not current_boot or current_boot == after:
-        raise NotYet(f"{name}: the node has not rebooted")
+    current_boot = read_boot_id(execution, name)
+    if not current_boot or current_boot == previous:
+        raise ConditionNotMet(f"{name}: the node has not rebooted")
     return current_boot
 
 
-def await_ready(step: steps.TalosAwaitReady, execution: Work) -> Facts:
+def await_ready(step: steps.TalosAwaitReady, execution: RecoveryExecution) -> StepFacts:
     """Wait until every node is ready for bootstrap, with an empty data directory and a synchronized clock."""
 
-    def check() -> Facts:
+    def check() -> StepFacts:
         for name in step.nodes:
-            talos = look_at_node(execution, name)
+            talos = inspect_talos_node(execution, name)
             if talos.etcd.state not in RECOVERABLE_STATES:
-                raise NotYet(f"{name}: {service_text(talos)}")
+                raise ConditionNotMet(f"{name}: {describe_etcd_service(talos)}")
             if talos.has_data is not False:
-                raise NotYet(f"{name}: {DATA_DIRECTORY} is not empty: {service_text(talos)}")
+                raise ConditionNotMet(f"{name}: {DATA_DIRECTORY} is not empty: {describe_etcd_service(talos)}")
             if talos.stage and talos.stage not in SETTLED_STAGES:
-                raise NotYet(f"{name}: the node is in stage {talos.stage}")
+                raise ConditionNotMet(f"{name}: the node is in stage {talos.stage}")
             if is_time_synced(talos.time_status.value) is False:
-                raise NotYet(f"{name}: the node's clock is not synchronized")
+                raise ConditionNotMet(f"{name}: the node's clock is not synchronized")
         return {"nodes": len(step.nodes)}
 
     return execution.retry(check, seconds=step.deadline_seconds)
 
 
-def reboot(step: steps.TalosReboot, execution: Work) -> Facts:
+def reboot(step: steps.TalosReboot, execution: RecoveryExecution) -> StepFacts:
     """Reboot the node unless it has rebooted since the preflight step, and wait for it to come back."""
     limits = execution.limits
-    original_boot = _first_boot(execution, step.node)
-    if boot_id(execution, step.node) == original_boot:
+    original_boot = _preflight_boot_id(execution, step.node)
+    if read_boot_id(execution, step.node) == original_boot:
         with execution.talos(step.node) as node:
             node.reboot(deadline=limits.change_deadline)
     new_boot = execution.retry(
-        lambda: _next_boot(execution, step.node, after=original_boot), seconds=limits.reboot_deadline
+        lambda: _require_new_boot_id(execution, step.node, previous=original_boot), seconds=limits.reboot_deadline
     )
     return {"boot_id": new_boot}
 
 
-class _State(Enum):
+class _BootstrapState(Enum):
     """The progress of an etcd restore on a Talos node."""
 
     HEALTHY = auto()
     RESTORING = auto()
-    REMAINS = auto()
+    FAILED = auto()
     EMPTY = auto()
 
 
-def bootstrap(step: steps.TalosBootstrap, execution: Work) -> Facts:
+def bootstrap(step: steps.TalosBootstrap, execution: RecoveryExecution) -> StepFacts:
     """Bootstrap etcd from the prepared snapshot, and wait until the node serves as the planned member.
 
     The step can resume from any `_BootstrapState`. Data left by a failed restore is wiped first, because Talos copies
@@ -411,26 +415,26 @@ def bootstrap(step: steps.TalosBootstrap, execution: Work) -> Facts:
     """
     uploads = 0
     wipes = 0
-    for _ in range(_ROUNDS):
+    for _ in range(_MAX_BOOTSTRAP_ATTEMPTS):
         state = execution.retry(
-            lambda: _state(look_at_node(execution, step.node), execution), seconds=step.deadline_seconds
+            lambda: _bootstrap_state(inspect_talos_node(execution, step.node), execution), seconds=step.deadline_seconds
         )
-        if state is _State.HEALTHY:
-            return _served(step, execution) | {"uploads": uploads, "wiped_again": wipes}
-        boot = boot_id(execution, step.node)
-        if state is _State.REMAINS:
+        if state is _BootstrapState.HEALTHY:
+            return _verify_member(step, execution) | {"uploads": uploads, "wiped_again": wipes}
+        boot = read_boot_id(execution, step.node)
+        if state is _BootstrapState.FAILED:
             wipes += 1
-            _refuse_container(step.node, execution)
+            _raise_if_container(step.node, execution)
             reset_and_wait(step.node, step.labels, execution, boot=boot)
             continue
-        if state is _State.EMPTY:
-            _check_others(step, execution)
+        if state is _BootstrapState.EMPTY:
+            _check_other_nodes_empty(step, execution)
             uploads += _upload(step, execution)
-            if not _call(step, execution):
+            if not _request_bootstrap(step, execution):
                 continue
         execution.retry(partial(_check_restored, step, execution, boot=boot), seconds=step.deadline_seconds)
     raise NodeFault(
-        f"etcd is still not running after {_ROUNDS} bootstrap attempts, possibly because the node keeps rebooting",
+        f"etcd is still not running after {_MAX_BOOTSTRAP_ATTEMPTS} bootstrap attempts, possibly because the node keeps rebooting",
         subject=step.node,
         next_step=hint(
             "Check the node and its kernel log:",
@@ -441,9 +445,9 @@ def bootstrap(step: steps.TalosBootstrap, execution: Work) -> Facts:
     )
 
 
-def _refuse_container(name: str, execution: Work) -> None:
+def _raise_if_container(name: str, execution: RecoveryExecution) -> None:
     """Raise NodeFault if the node is a container, because Talos cannot wipe a container after a failed restore."""
-    if look_at_node(execution, name).release.is_container:
+    if inspect_talos_node(execution, name).release.is_container:
         raise NodeFault(
             "the node has leftover data from a failed restore, and Talos cannot wipe a node that runs in a container",
             subject=name,
@@ -451,27 +455,27 @@ def _refuse_container(name: str, execution: Work) -> None:
         )
 
 
-def _state(talos: TalosReport, execution: Work) -> _State:
+def _bootstrap_state(talos: TalosReport, execution: RecoveryExecution) -> _BootstrapState:
     """Return the node's restore state. Raises `NotYet` if it is booting or its data directory cannot be read."""
     if talos.has_data is None or not talos.etcd.state:
-        raise NotYet(f"{talos.address} is not responding")
+        raise ConditionNotMet(f"{talos.address} is not responding")
     if talos.has_data is False:
         if talos.etcd.state in ("Waiting", "Starting", "Initialized"):
-            raise NotYet(f"{talos.address}: {service_text(talos)}")
-        return _State.EMPTY
+            raise ConditionNotMet(f"{talos.address}: {describe_etcd_service(talos)}")
+        return _BootstrapState.EMPTY
     if is_serving(execution, talos.address, talos):
-        return _State.HEALTHY
-    return _State.REMAINS if has_failed(talos) else _State.RESTORING
+        return _BootstrapState.HEALTHY
+    return _BootstrapState.FAILED if has_failed(talos) else _BootstrapState.RESTORING
 
 
-def _check_others(step: steps.TalosBootstrap, execution: Work) -> None:
+def _check_other_nodes_empty(step: steps.TalosBootstrap, execution: RecoveryExecution) -> None:
     """Raise NodeFault if any other node still has etcd data.
 
     Talos restores with an empty cluster token, so IDs depend only on the peer URL. A member left over from an earlier
     attempt could therefore join the new cluster.
     """
     for name in step.others:
-        talos = look_at_node(execution, name)
+        talos = inspect_talos_node(execution, name)
         if talos.has_data is not False:
             raise NodeFault(
                 "cannot bootstrap the new cluster because this node still has etcd data",
@@ -481,14 +485,14 @@ def _check_others(step: steps.TalosBootstrap, execution: Work) -> None:
                     ShellCommand("etcd-dr doctor"),
                     "Then create a new plan.",
                 ),
-                context={"service": service_text(talos)},
+                context={"service": describe_etcd_service(talos)},
             )
 
 
-def _upload(step: steps.TalosBootstrap, execution: Work) -> int:
+def _upload(step: steps.TalosBootstrap, execution: RecoveryExecution) -> int:
     """Upload the prepared snapshot, retrying after connection errors, and return the number of attempts."""
-    database = built_directory(execution, step.member) / DATABASE
-    size_bytes = execution.place.size_bytes(database)
+    database = built_directory(execution, step.member) / MEMBER_DATABASE_PATH
+    size_bytes = execution.workspace.size_bytes(database)
     if size_bytes is None:
         raise RecoveryError(
             "the snapshot to upload has not been prepared on this machine", subject=execution.recovery_id
@@ -496,27 +500,29 @@ def _upload(step: steps.TalosBootstrap, execution: Work) -> int:
 
     def send() -> None:
         with execution.talos(step.node) as node:
-            node.upload_snapshot(_pieces(database, execution), deadline=execution.limits.copy_deadline(size_bytes))
+            node.upload_snapshot(
+                _snapshot_chunks(database, execution), deadline=execution.limits.copy_deadline(size_bytes)
+            )
 
-    for attempt in range(1, _UPLOADS + 1):
+    for attempt in range(1, _MAX_UPLOAD_ATTEMPTS + 1):
         execution.context.raise_if_cancelled()
         try:
-            _while_not_ready(send, execution)
-        except _UNANSWERED as error:
-            if attempt == _UPLOADS:
+            _retry_while_not_ready(send, execution)
+        except _CONNECTION_ERRORS as error:
+            if attempt == _MAX_UPLOAD_ATTEMPTS:
                 raise
             execution.warn("recovery.upload_broken", node=step.node, error=error)
-            execution.ports.pause(execution.limits.look_again_seconds)
+            execution.ports.pause(execution.limits.poll_interval_seconds)
         else:
             return attempt
     raise AssertionError("internal error: the snapshot upload was never attempted")
 
 
-def _pieces(database: Path, execution: Work) -> Iterator[bytes]:
+def _snapshot_chunks(database: Path, execution: RecoveryExecution) -> Iterator[bytes]:
     """Yield the database in chunks, followed by the SHA-256 trailer that a restore requires."""
     sha256 = hashlib.sha256()
     with database.open("rb") as file:
-        while chunk := file.read(_PIECE_BYTES):
+        while chunk := file.read(_CHUNK_BYTES):
             execution.context.raise_if_cancelled()
             sha256.update(chunk)
             execution.context.progress.advance(len(chunk))
@@ -524,61 +530,61 @@ def _pieces(database: Path, execution: Work) -> Iterator[bytes]:
     yield sha256.digest()
 
 
-def _call(step: steps.TalosBootstrap, work: Work) -> bool:
+def _request_bootstrap(step: steps.TalosBootstrap, execution: RecoveryExecution) -> bool:
     """Call the Talos Bootstrap API. Return True if it succeeded, or False if the node's state must be rechecked."""
 
     def send() -> None:
-        with work.talos(step.node) as node:
-            node.bootstrap(recover=True, deadline=work.limits.change_deadline)
+        with execution.talos(step.node) as node:
+            node.bootstrap(recover=True, deadline=execution.limits.change_deadline)
 
     try:
-        _while_not_ready(send, work)
+        _retry_while_not_ready(send, execution)
     except EtcdError as error:
-        if isinstance(error, _UNANSWERED):
-            work.warn("recovery.bootstrap_unanswered", node=step.node, error=error)
+        if isinstance(error, _CONNECTION_ERRORS):
+            execution.warn("recovery.bootstrap_unanswered", node=step.node, error=error)
         elif error.context.get("reason") != "already-exists":
             raise
-        work.ports.pause(work.limits.look_again_seconds)
+        execution.ports.pause(execution.limits.poll_interval_seconds)
         return False
     return True
 
 
-def _while_not_ready(action: Callable[[], None], execution: Work) -> None:
+def _retry_while_not_ready(action: Callable[[], None], execution: RecoveryExecution) -> None:
     """Call `action`, retrying for a limited time while Talos reports that the node is not ready."""
     clock = execution.context.clock
-    expires_at = clock.monotonic() + _REFUSED_SECONDS
+    expires_at = clock.monotonic() + _NOT_READY_TIMEOUT_SECONDS
     while True:
         try:
             return action()
         except EtcdError as error:
             if error.context.get("reason") != "not-ready" or clock.monotonic() >= expires_at:
                 raise
-        execution.ports.pause(execution.limits.look_again_seconds)
+        execution.ports.pause(execution.limits.poll_interval_seconds)
 
 
-def _check_restored(step: steps.TalosBootstrap, execution: Work, *, boot: str) -> None:
+def _check_restored(step: steps.TalosBootstrap, execution: RecoveryExecution, *, boot: str) -> None:
     """Raise `NotYet` unless etcd is healthy or a reboot canceled the restore. Raises NodeFault if it failed."""
-    talos = look_at_node(execution, step.node)
+    talos = inspect_talos_node(execution, step.node)
     if has_failed(talos):
         raise NodeFault(
-            f"Talos failed to restore etcd: {talos.etcd.text}",
+            f"Talos failed to restore etcd: {talos.etcd.latest_event_message}",
             subject=step.node,
             next_step="Fix the reported problem, such as a full disk, an incompatible etcd version or a problem "
             "with the etcd image. Then resume the recovery. The recovery will reset this node and retry "
             "the restore. The reset wipes the partition that contains the partially restored data.",
-            context={"service_state": talos.etcd.state, "service_text": talos.etcd.text},
+            context={"service_state": talos.etcd.state, "service_text": talos.etcd.latest_event_message},
         )
-    rebooted_empty = talos.has_data is False and boot_id(execution, step.node) not in ("", boot)
+    rebooted_empty = talos.has_data is False and read_boot_id(execution, step.node) not in ("", boot)
     is_healthy = is_serving(execution, step.node, talos)
-    if not is_healthy and not (rebooted_empty and _state(talos, execution) is _State.EMPTY):
-        raise NotYet(f"{step.node}: {service_text(talos)}")
+    if not is_healthy and not (rebooted_empty and _bootstrap_state(talos, execution) is _BootstrapState.EMPTY):
+        raise ConditionNotMet(f"{step.node}: {describe_etcd_service(talos)}")
 
 
-def _served(step: steps.TalosBootstrap, execution: Work) -> Facts:
+def _verify_member(step: steps.TalosBootstrap, execution: RecoveryExecution) -> StepFacts:
     """Return the running member's details. Raises VerificationFailed if its ID does not match the plan."""
     with execution.talos(step.node) as node:
         status = node.etcd_status(deadline=execution.limits.call_deadline)
-    member_id = id_text(status.member_id)
+    member_id = format_etcd_id(status.member_id)
     expected = (
         {member.id for member in execution.plan.expected.members} if execution.plan.expected is not None else set()
     )

@@ -12,20 +12,20 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AbstractContextManager, closing, suppress
 
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.recovery import steps
-from etcd_dr.domain.recovery.journal import EntryKind, Facts
-from etcd_dr.domain.recovery.volumes import GIVEN_UP, RELEASED_AT, why_unfit
+from etcd_dr.domain.recovery.journal import EntryKind, StepFacts
+from etcd_dr.domain.recovery.volumes import ABANDONED_ANNOTATION, RELEASED_AT_ANNOTATION, find_volume_problems
 from etcd_dr.errors import KubernetesError, NodeFault, ResourceConflict, UsageError, VerificationFailed
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.volumes import Volumes
-from etcd_dr.workflows.recovery.work import NotYet, Work
+from etcd_dr.workflows.recovery.execution import ConditionNotMet, RecoveryExecution
 
-_UNMARKED = {GIVEN_UP: "", RELEASED_AT: ""}
+_CLEARED_ANNOTATIONS = {ABANDONED_ANNOTATION: "", RELEASED_AT_ANNOTATION: ""}
 
 
-def _opened(execution: Work) -> AbstractContextManager[Volumes]:
+def _open_volumes(execution: RecoveryExecution) -> AbstractContextManager[Volumes]:
     if execution.ports.volumes is None:
         raise UsageError(
             "the plan is for etcd in pods, but the configuration does not specify a StatefulSet",
@@ -36,39 +36,40 @@ def _opened(execution: Work) -> AbstractContextManager[Volumes]:
     return closing(execution.ports.volumes())
 
 
-def reserve_volume(step: steps.ReserveVolume, execution: Work) -> Facts:
-    with _opened(execution) as volumes:
+def reserve_volume(step: steps.ReserveVolume, execution: RecoveryExecution) -> StepFacts:
+    with _open_volumes(execution) as volumes:
         volumes.reserve(step.volume, step.claim)
-        volumes.annotate(step.volume, _UNMARKED)
+        volumes.annotate(step.volume, _CLEARED_ANNOTATIONS)
     return {}
 
 
-def bind_volume(step: steps.BindVolume, execution: Work) -> Facts:
+def bind_volume(step: steps.BindVolume, execution: RecoveryExecution) -> StepFacts:
     execution.node(step.node).stop_etcd(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
-    with _opened(execution) as volumes:
+    with _open_volumes(execution) as volumes:
         if (current_volume := volumes.bound_to(step.claim)) not in ("", step.volume):
             volumes.annotate(
-                current_volume, {GIVEN_UP: f"recovery {execution.recovery_id} replaced this volume with {step.volume}"}
+                current_volume,
+                {ABANDONED_ANNOTATION: f"recovery {execution.recovery_id} replaced this volume with {step.volume}"},
             )
-        _until_done(lambda: volumes.bind(step.volume, step.claim), execution)
-        volumes.annotate(step.volume, _UNMARKED)
+        _retry_until_done(lambda: volumes.bind(step.volume, step.claim), execution)
+        volumes.annotate(step.volume, _CLEARED_ANNOTATIONS)
     return {"kept": step.instead_of}
 
 
-def unbind_volume(step: steps.BindVolume, execution: Work) -> Facts:
+def unbind_volume(step: steps.BindVolume, execution: RecoveryExecution) -> StepFacts:
     execution.node(step.node).stop_etcd(recovery_id=execution.recovery_id, deadline=execution.limits.node_deadline)
-    with _opened(execution) as volumes:
-        reason = _verdict(step, execution)
-        volumes.annotate(step.volume, step.notes | ({GIVEN_UP: reason} if reason else {}))
+    with _open_volumes(execution) as volumes:
+        reason = _rejection_reason(step, execution)
+        volumes.annotate(step.volume, step.notes | ({ABANDONED_ANNOTATION: reason} if reason else {}))
         if step.instead_of:
             with suppress(NodeFault):  # If the volume was deleted, the StatefulSet creates a new PVC.
-                _until_done(lambda: volumes.bind(step.instead_of, step.claim), execution)
-                volumes.annotate(step.instead_of, _UNMARKED)
-        _until_done(lambda: volumes.release(step.volume, step.claim), execution)
+                _retry_until_done(lambda: volumes.bind(step.instead_of, step.claim), execution)
+                volumes.annotate(step.instead_of, _CLEARED_ANNOTATIONS)
+        _retry_until_done(lambda: volumes.release(step.volume, step.claim), execution)
     return {}
 
 
-def _verdict(step: steps.BindVolume, execution: Work) -> str:
+def _rejection_reason(step: steps.BindVolume, execution: RecoveryExecution) -> str:
     """Return why the volume should not be recommended again after an abort, or "" if it is still usable.
 
     Only the leader can detect that a volume lacks entries that its member acknowledged. The member then exits with
@@ -91,14 +92,14 @@ def _verdict(step: steps.BindVolume, execution: Work) -> str:
     return ""
 
 
-def _until_done(action: Callable[[], str], execution: Work) -> None:
+def _retry_until_done(action: Callable[[], str], execution: RecoveryExecution) -> None:
     def attempt() -> None:
         try:
             pending_condition = action()
         except ResourceConflict as error:  # The StatefulSet or PersistentVolume controller made a concurrent update.
-            raise NotYet(error.message) from error
+            raise ConditionNotMet(error.message) from error
         if pending_condition:
-            raise NotYet(pending_condition)
+            raise ConditionNotMet(pending_condition)
 
     execution.retry(attempt, seconds=execution.limits.node_deadline)
 
@@ -111,21 +112,21 @@ def _label(step: steps.CheckVolumes, node: str) -> str:
     return f"{' and '.join(step.volumes[node])} of {node}"
 
 
-def check_volumes(step: steps.CheckVolumes, execution: Work) -> Facts:
+def check_volumes(step: steps.CheckVolumes, execution: RecoveryExecution) -> StepFacts:
     """Return the cluster ID and highest revision on the volumes. Raises VerificationFailed if any is unusable."""
 
     def inspect(name: str) -> DataState:
-        state = execution.node(name).look(deadline=execution.limits.node_deadline)
+        state = execution.node(name).inspect(deadline=execution.limits.node_deadline)
         if state.data is None:
             raise NodeFault(f"cannot inspect the member's data: {state.problem}", subject=name)
         # A failure to read the database does not show that the volume is unusable.
-        if state.data.is_whole and state.data.peek is None and not state.data.damage:
+        if state.data.is_complete and state.data.peek is None and not state.data.damage:
             raise NodeFault("cannot read the member's database", subject=name)
         return state.data
 
     with ThreadPoolExecutor(execution.limits.parallel_steps, thread_name_prefix="volume") as pool:
         data_by_node = dict(zip(step.volumes, pool.map(inspect, step.volumes), strict=True))
-    if problems := why_unfit(step, data_by_node):
+    if problems := find_volume_problems(step, data_by_node):
         raise VerificationFailed(
             "; ".join(f"{_label(step, node)}: {problem}" for node, problem in problems.items()),
             subject=execution.plan.cluster,
@@ -137,28 +138,28 @@ def check_volumes(step: steps.CheckVolumes, execution: Work) -> Facts:
             ),
         )
     return {
-        "cluster_id": id_text(next(iter(data_by_node.values())).cluster_id or 0),
+        "cluster_id": format_etcd_id(next(iter(data_by_node.values())).cluster_id or 0),
         "revision": max(data.peek.revision for data in data_by_node.values() if data.peek is not None),
     }
 
 
-def give_up_volumes(step: steps.GiveUpVolumes, execution: Work) -> Facts:
-    return _mark(step, f"recovery {execution.recovery_id} continued without this volume", execution)
+def abandon_volumes(step: steps.AbandonVolumes, execution: RecoveryExecution) -> StepFacts:
+    return _set_abandoned_annotation(step, f"recovery {execution.recovery_id} continued without this volume", execution)
 
 
-def keep_volumes(step: steps.GiveUpVolumes, execution: Work) -> Facts:
-    return _mark(step, "", execution)
+def undo_abandon_volumes(step: steps.AbandonVolumes, execution: RecoveryExecution) -> StepFacts:
+    return _set_abandoned_annotation(step, "", execution)
 
 
-def _mark(step: steps.GiveUpVolumes, reason: str, execution: Work) -> Facts:
+def _set_abandoned_annotation(step: steps.AbandonVolumes, reason: str, execution: RecoveryExecution) -> StepFacts:
     """Set or clear the annotation that marks the volumes as abandoned.
 
     Errors are only logged, so that a missing permission to patch volumes does not fail the recovery.
     """
     try:
-        with _opened(execution) as volumes:
+        with _open_volumes(execution) as volumes:
             for name in step.volumes:
-                volumes.annotate(name, {GIVEN_UP: reason})
+                volumes.annotate(name, {ABANDONED_ANNOTATION: reason})
     except KubernetesError as error:
         execution.warn("recovery.volumes_not_marked", node="", error=error)
         return {"skipped": error.message}

@@ -24,19 +24,19 @@ from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.manifest import ComparedChanges, Manifest
 from etcd_dr.domain.snapshots.member_choice import ObservedMember, RankedMember, choose_witnesses, proxy_candidate
-from etcd_dr.domain.snapshots.proof import Proof, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.stream import CheckedStream
+from etcd_dr.domain.snapshots.verification import Verification, VerificationOrigin, VerificationResult
 from etcd_dr.errors import Busy, Cancelled, EtcdError, FileUnreadable, SnapshotDamaged, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.codec import Encoder
 from etcd_dr.ports.context import Context, Phase
 from etcd_dr.ports.etcd import EtcdMember
-from etcd_dr.ports.machine import ScratchFile, ScratchSpace
+from etcd_dr.ports.files import ScratchFile, ScratchSpace
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.compare import ChangeDigests
 from etcd_dr.workflows.health.observe_members import LiveCluster
-from etcd_dr.workflows.snapshots.database import LiveHash, PlainFile, ask_hash, prove_consistent, prove_intact
-from etcd_dr.workflows.transfer import BLOCK_BYTES, StoredCopy, StoreStream, receive_stream
+from etcd_dr.workflows.snapshots.database import LiveHash, PlainFile, request_hash, verify_consistent, verify_intact
+from etcd_dr.workflows.transfer import BLOCK_BYTES, SnapshotUploader, StoredCopy, receive_stream
 
 
 class AttemptDependencies(Protocol):
@@ -70,29 +70,29 @@ class MemberGuard:
 
     def __init__(self) -> None:
         self._mutex = threading.Lock()
-        self._held: dict[tuple[int, int], str] = {}
+        self._operations: dict[tuple[int, int], str] = {}
 
     @contextmanager
-    def hold(self, cluster_id: int, member_id: int, *, work: str, subject: str) -> Iterator[None]:
+    def hold(self, cluster_id: int, member_id: int, *, operation: str, subject: str) -> Iterator[None]:
         """Reserve a member for an operation.
 
         Raises Busy, which names the other operation, if it is already reserved.
         """
         key = (cluster_id, member_id)
         with self._mutex:
-            other = self._held.get(key)
+            other = self._operations.get(key)
             if other is not None:
                 raise Busy(
                     f"{other} is in progress on this member",
                     subject=subject,
                     next_step="Wait for it to finish, or specify another member with --endpoint.",
                 )
-            self._held[key] = work
+            self._operations[key] = operation
         try:
             yield
         finally:
             with self._mutex:
-                del self._held[key]
+                del self._operations[key]
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,8 +108,8 @@ class SnapshotHooks:
         changes: Digests of the change log to compare with the file.
     """
 
-    look_into: Callable[[Path], object] | None = None
-    looks_first: bool = False
+    inspect: Callable[[Path], object] | None = None
+    inspects_before_upload: bool = False
     keep_copy: Callable[[Path], object] | None = None
     confirm: Callable[[Manifest], object] | None = None
     changes: ChangeDigests | None = None
@@ -128,12 +128,12 @@ class BlockRelay:
     nothing until `release` is called.
     """
 
-    def __init__(self, scratch: ScratchFile, *, held: bool = False) -> None:
+    def __init__(self, scratch: ScratchFile, *, paused: bool = False) -> None:
         self._scratch = scratch
-        self._is_held = held
+        self._is_paused = paused
         self._changed = threading.Condition()
         self._written = 0
-        self._is_whole = False
+        self._is_finished = False
         self._is_abandoned = False
 
     def append(self, block: bytes | bytearray | memoryview) -> None:
@@ -146,13 +146,13 @@ class BlockRelay:
     def finish(self) -> None:
         """Signal that all blocks have been appended."""
         with self._changed:
-            self._is_whole = True
+            self._is_finished = True
             self._changed.notify()
 
     def release(self) -> None:
         """Allow a paused reader to start."""
         with self._changed:
-            self._is_held = False
+            self._is_paused = False
             self._changed.notify()
 
     def abandon(self) -> None:
@@ -172,7 +172,7 @@ class BlockRelay:
         """Wait for data after `offset`, and return the number of available bytes, or 0 at the end of the stream."""
         with self._changed:
             self._changed.wait_for(
-                lambda: self._is_abandoned or (not self._is_held and (self._written > offset or self._is_whole))
+                lambda: self._is_abandoned or (not self._is_paused and (self._written > offset or self._is_finished))
             )
             if self._is_abandoned:
                 raise Cancelled("the snapshot was aborted during the upload")
@@ -180,7 +180,7 @@ class BlockRelay:
 
 
 @dataclass(frozen=True, slots=True)
-class Received:
+class ReceivedSnapshot:
     """A snapshot that has been uploaded and verified, but not yet committed."""
 
     source: RankedMember
@@ -188,84 +188,86 @@ class Received:
     checked: CheckedStream
     stored: StoredCopy
     status: DatabaseStatus
-    proofs: tuple[Proof, ...]
+    verifications: tuple[Verification, ...]
     phases: tuple[Phase, ...]
     changes: ComparedChanges | None = None
 
 
 @dataclass(slots=True)
-class Attempt:
+class SnapshotAttempt:
     """An attempt to take a snapshot from one member."""
 
-    ports: AttemptDependencies
+    dependencies: AttemptDependencies
     hooks: SnapshotHooks
     snapshot_id: SnapshotId
     candidate: RankedMember
     live: LiveCluster
     _phases: list[Phase] = field(default_factory=list)
-    _early: Future[LiveHash] | None = None
+    _early_hash: Future[LiveHash] | None = None
 
-    def carry_out(self) -> Received:
+    def run(self) -> ReceivedSnapshot:
         """Receive, upload and verify the snapshot. On failure, remove any data that was written."""
         status = self.candidate.status
         endpoint = self.candidate.observed.endpoint
         with (
-            self.ports.guard.hold(status.cluster_id, status.member_id, work="a snapshot", subject=endpoint),
-            self.ports.scratch.create(expected_bytes=status.db_size_bytes) as scratch,
+            self.dependencies.guard.hold(status.cluster_id, status.member_id, operation="a snapshot", subject=endpoint),
+            self.dependencies.scratch.create(expected_bytes=status.db_size_bytes) as scratch,
         ):
-            received = self._store_and_prove(scratch)
+            received = self._store_and_verify(scratch)
             if self.hooks.keep_copy is not None:
                 self.hooks.keep_copy(scratch.path)
             return received
 
-    def _store_and_prove(self, scratch: ScratchFile) -> Received:
-        dependencies = self.ports
-        relay = BlockRelay(scratch, held=self.hooks.looks_first)
+    def _store_and_verify(self, scratch: ScratchFile) -> ReceivedSnapshot:
+        dependencies = self.dependencies
+        relay = BlockRelay(scratch, paused=self.hooks.inspects_before_upload)
         key = dependencies.archive.layout.data(self.snapshot_id)
-        upload = StoreStream(dependencies.archive, key, encoder=dependencies.encoder)
+        upload = SnapshotUploader(dependencies.archive, key, encoder=dependencies.encoder)
         is_done = False
         with ThreadPoolExecutor(3, thread_name_prefix="snapshot") as pool:  # one worker requests the early hash
             stored = pool.submit(upload.run, relay)
             pool.submit(import_module, "etcd_dr.boltdb.examination")  # load numpy during the transfer
             try:
                 checked = self._receive(relay, pool, stored)
-                file = PlainFile(scratch.path, checked.plain_digest, ProofOrigin.SCRATCH)
+                file = PlainFile(scratch.path, checked.plain_digest, VerificationOrigin.SCRATCH)
                 intact, status = self._examine(file)
-                consistent = self._compare(file, status)
+                consistent = self._compare_with_members(file, status)
                 changes = self._compare_changes(file, status)
-                if self.hooks.look_into is not None:
-                    self.hooks.look_into(scratch.path)
+                if self.hooks.inspect is not None:
+                    self.hooks.inspect(scratch.path)
                 relay.release()
-                copy = self._wait_for(stored, key)
+                copy = self._wait_for_upload(stored, key)
                 is_done = True
             finally:
                 if not is_done:
                     relay.abandon()
                     if dependencies.context.cancellation.is_cancelled:
-                        self.live.hang_up()  # the early hash request can take a long time
+                        self.live.close_connections()  # the early hash request can take a long time
                     wait([stored])
                     if upload.may_be_visible:
                         self._discard(key)
         verifications = (
-            copy.answer.as_proof(at=dependencies.context.clock.now(), plain_digest=checked.plain_digest),
+            copy.read_back_result.to_verification(
+                at=dependencies.context.clock.now(), plain_digest=checked.plain_digest
+            ),
             intact,
         )
-        return Received(
+        return ReceivedSnapshot(
             source=self.candidate,
             snapshot_id=self.snapshot_id,
             checked=checked,
             stored=copy,
             status=status,
-            proofs=(*verifications, consistent) if consistent else verifications,
+            verifications=(*verifications, consistent) if consistent else verifications,
             phases=tuple(self._phases),
             changes=changes,
         )
 
     def _discard(self, key: str) -> None:
         try:
-            self.ports.archive.store.delete(key)
+            self.dependencies.archive.store.delete(key)
         except StoreError as error:
-            self.ports.context.events.emit(
+            self.dependencies.context.events.emit(
                 "snapshot.not_discarded",
                 level="warning",
                 snapshot_id=str(self.snapshot_id),
@@ -274,7 +276,7 @@ class Attempt:
             )
 
     def _receive(self, relay: BlockRelay, pool: ThreadPoolExecutor, stored: Future[StoredCopy]) -> CheckedStream:
-        limits = self.ports.limits
+        limits = self.dependencies.limits
         endpoint = self.candidate.observed.endpoint
         database_bytes = self.candidate.status.db_size_bytes
         connection = self.live.connections[endpoint]
@@ -284,7 +286,7 @@ class Attempt:
                 stored.result()  # raises the error that stopped the upload
             relay.append(block)
 
-        with self.ports.context.phase("receiving", total_bytes=database_bytes, among=self._phases) as phase:
+        with self.dependencies.context.phase("receiving", total_bytes=database_bytes, phases=self._phases) as phase:
             revision = self._pin_source(connection).revision
             with connection.snapshot(
                 stall_deadline=limits.stall_deadline, total_deadline=limits.stream_deadline(database_bytes)
@@ -293,8 +295,8 @@ class Attempt:
                     stream,
                     write,
                     subject=endpoint,
-                    context=self.ports.context,
-                    on_first_message=lambda: self._begin_early(pool, revision),
+                    context=self.dependencies.context,
+                    on_first_message=lambda: self._request_early_hash(pool, revision),
                 )
             relay.finish()
             phase.count_bytes = checked.file_bytes
@@ -302,7 +304,7 @@ class Attempt:
 
     def _pin_source(self, connection: EtcdMember) -> MemberStatus:
         """Pin the connection to the chosen member and return its status. Through a proxy, accept any member."""
-        deadline = self.ports.limits.call_deadline
+        deadline = self.dependencies.limits.call_deadline
         if not self.candidate.observed.is_proxy:
             connection.pin(self.candidate.status.member_id)
             try:
@@ -314,7 +316,7 @@ class Attempt:
             connection.pin(None)
         return connection.status(deadline=deadline)
 
-    def _begin_early(self, pool: ThreadPoolExecutor, revision: int) -> None:
+    def _request_early_hash(self, pool: ThreadPoolExecutor, revision: int) -> None:
         """Request a member's hash during the transfer, at a revision that the snapshot is certain to contain.
 
         The snapshot's content is fixed at this point. The queried member catches up first, so it has applied every
@@ -322,10 +324,10 @@ class Attempt:
         afterward.
         """
         witness = self._early_witness()
-        limits = self.ports.limits
+        limits = self.dependencies.limits
         if witness is not None:
-            self._early = pool.submit(
-                ask_hash,
+            self._early_hash = pool.submit(
+                request_hash,
                 self.live.connections[witness.endpoint],
                 witness,
                 revision=revision,
@@ -336,7 +338,7 @@ class Attempt:
 
     def _early_witness(self) -> ObservedMember | None:
         """Choose the member to hash during the transfer: preferably another follower, or the source if it is alone."""
-        limits = self.ports.limits
+        limits = self.dependencies.limits
         source = self.candidate.status
         if not limits.hash_live_members or limits.hashed_by == "copy":
             return None  # a copy taken later can still be hashed at the snapshot's revision
@@ -353,10 +355,10 @@ class Attempt:
         first = next(iter(witnesses.in_order), None)
         return first if first or witnesses.needs_another else witnesses.last_resort
 
-    def _examine(self, file: PlainFile) -> tuple[Proof, DatabaseStatus]:
-        with self.ports.context.phase("examining", among=self._phases):
-            verification, status = prove_intact(
-                file, trailer_verified=True, context=self.ports.context, with_usage=True
+    def _examine(self, file: PlainFile) -> tuple[Verification, DatabaseStatus]:
+        with self.dependencies.context.phase("examining", phases=self._phases):
+            verification, status = verify_intact(
+                file, trailer_verified=True, context=self.dependencies.context, with_usage=True
             )
         if status is None:
             observed = self.candidate.observed
@@ -373,47 +375,47 @@ class Attempt:
                 ),
                 context={"member": observed.label, "findings": len(verification.findings)},
             )
-        self.ports.context.raise_if_cancelled()
+        self.dependencies.context.raise_if_cancelled()
         return verification, status
 
-    def _compare(self, file: PlainFile, status: DatabaseStatus) -> Proof | None:
-        if not self.ports.limits.hash_live_members:
+    def _compare_with_members(self, file: PlainFile, status: DatabaseStatus) -> Verification | None:
+        if not self.dependencies.limits.hash_live_members:
             return None
         source = self.candidate.status
-        with self.ports.context.phase("comparing", among=self._phases):
-            return prove_consistent(
+        with self.dependencies.context.phase("comparing", phases=self._phases):
+            return verify_consistent(
                 file,
                 status,
                 self.live,
                 cluster_id=source.cluster_id,
                 source_id=source.member_id,
-                early=self._early.result if self._early else None,
-                limits=self.ports.limits,
-                context=self.ports.context,
+                early=self._early_hash.result if self._early_hash else None,
+                limits=self.dependencies.limits,
+                context=self.dependencies.context,
             )
 
     def _compare_changes(self, file: PlainFile, status: DatabaseStatus) -> ComparedChanges | None:
         """Compare the change log with the file. The snapshot remains valid regardless of the result."""
         if self.hooks.changes is None:
             return None
-        with self.ports.context.phase("comparing", among=self._phases):
+        with self.dependencies.context.phase("comparing", phases=self._phases):
             try:
-                return self.hooks.changes.compare(file.path, status, stop=self.ports.context.raise_if_cancelled)
+                return self.hooks.changes.compare(file.path, status, stop=self.dependencies.context.raise_if_cancelled)
             except (SnapshotDamaged, FileUnreadable) as error:
-                self.ports.context.events.emit(
+                self.dependencies.context.events.emit(
                     "changes.not_compared", level="warning", error_code=error.code, reason=str(error)
                 )
                 return None
 
-    def _wait_for(self, stored: Future[StoredCopy], key: str) -> StoredCopy:
-        with self.ports.context.phase("finishing the upload", among=self._phases):
+    def _wait_for_upload(self, stored: Future[StoredCopy], key: str) -> StoredCopy:
+        with self.dependencies.context.phase("finishing the upload", phases=self._phases):
             copy = stored.result()
         self._phases += copy.phases
-        if copy.answer.result is ProofResult.FAILED:
+        if copy.read_back_result.result is VerificationResult.FAILED:
             raise StoreError(
-                f"the stored data differs from the uploaded data: {copy.answer.detail}",
-                subject=self.ports.archive.store.url(key),
+                f"the stored data differs from the uploaded data: {copy.read_back_result.detail}",
+                subject=self.dependencies.archive.store.url(key),
                 next_step="No snapshot was stored. Check the store's disks and network, then try again.",
             )
-        self.ports.context.raise_if_cancelled()
+        self.dependencies.context.raise_if_cancelled()
         return copy

@@ -3,7 +3,7 @@
 - The first writer claims the prefix by creating the marker `cluster.json`, before it writes anything else. Other
   clusters are rejected, because clusters that share a prefix would prune each other's snapshots.
 - A cluster ID is weak evidence. A manual restore produces a new or non-unique ID, and on Talos the ID changes with each
-  CA rotation. The snapshot's content is therefore compared with the stored snapshots (`domain/cluster_content.py`)
+  CA rotation. The snapshot's content is therefore compared with the stored snapshots (`domain/cluster_fingerprint.py`)
   before the commit. If the ID is unknown, the comparison happens before the upload.
 - A new ID of the same cluster is added to the marker. Old IDs stay, so that older snapshots still belong to the
   cluster. If the comparison is inconclusive, a known ID is accepted and an unknown ID requires the user's confirmation.
@@ -17,17 +17,17 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 
 from etcd_dr import boltdb
-from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.cluster_content import EMPTY, ClusterContent, Likeness, RecordsAt
-from etcd_dr.domain.snapshots.catalogue import ClusterMarker
-from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster_fingerprint import EMPTY_FINGERPRINT, ClusterFingerprint, ClusterMatch, RecordLookup
+from etcd_dr.domain.snapshots.catalog import ClusterMarker
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import VerificationLevel
 from etcd_dr.errors import ConfigError, ForeignCluster, LocalStorageFull, ObjectExists, StoreError
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.clusters import find_marker, read_marker
+from etcd_dr.workflows.clusters import load_marker_record, read_marker
 from etcd_dr.workflows.health.observe_members import LiveCluster
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies, verify_snapshot
 
 
@@ -39,9 +39,9 @@ def claim_prefix(
     The change is `created`, `extended`, `signed` or an empty string. An existing unsigned marker is signed unchanged.
     Raises ForeignCluster if the prefix belongs to other cluster IDs and the new ID is not accepted.
     """
-    cluster_id = id_text(etcd_cluster_id)
+    cluster_id = format_etcd_id(etcd_cluster_id)
     key = archive.layout.marker
-    stored = find_marker(archive)
+    stored = load_marker_record(archive)
     if stored is None:
         created_at = archive.context.clock.now()
         new_marker = ClusterMarker(
@@ -50,14 +50,14 @@ def claim_prefix(
         try:
             archive.write(key, new_marker, if_absent=True)
         except ObjectExists:
-            stored = find_marker(archive)
+            stored = load_marker_record(archive)
         if stored is None:
             return new_marker, "created"
     marker = stored.record
     has_signature = bool(stored.signed.signature)
-    is_trusted = stored.vouching.is_enough
+    is_trusted = stored.signature.is_acceptable
     if cluster_id in marker.etcd_cluster_ids:
-        if not archive.store.signatures.own_key or (has_signature and is_trusted):
+        if not archive.store.signatures.public_key or (has_signature and is_trusted):
             return marker, ""
         archive.write(key, marker)
         return marker, "signed"
@@ -67,7 +67,7 @@ def claim_prefix(
             "" if is_trusted else f"The ownership record of the prefix ({key}) has no trusted signature."
         )
         context = {"expected": known_ids, "found": cluster_id}
-        raise _foreign(
+        raise _foreign_cluster_error(
             f"the store prefix belongs to etcd cluster {known_ids}, but the endpoints point to cluster {cluster_id}",
             archive,
             context,
@@ -78,7 +78,7 @@ def claim_prefix(
     return extended, "extended"
 
 
-def meant_clusters(archive: Archive, live: LiveCluster, *, requested_id: int | None) -> frozenset[int]:
+def allowed_cluster_ids(archive: Archive, live: LiveCluster, *, requested_id: int | None) -> frozenset[int]:
     """Return the cluster IDs that a snapshot source may have, or an empty set if any ID is allowed.
 
     If the endpoints point to several clusters, `requested_id` or else the store's marker selects one. Raises
@@ -92,10 +92,10 @@ def meant_clusters(archive: Archive, live: LiveCluster, *, requested_id: int | N
     known_ids = {
         cluster_id
         for cluster_id in live.cluster_ids
-        if marker is not None and id_text(cluster_id) in marker.etcd_cluster_ids
+        if marker is not None and format_etcd_id(cluster_id) in marker.etcd_cluster_ids
     }
     if len(known_ids) != 1:
-        live_ids = ", ".join(sorted(map(id_text, live.cluster_ids)))
+        live_ids = ", ".join(sorted(map(format_etcd_id, live.cluster_ids)))
         raise ForeignCluster(
             f"the endpoints point to {len(live.cluster_ids)} different clusters: {live_ids}",
             subject=archive.cluster,
@@ -108,17 +108,19 @@ def meant_clusters(archive: Archive, live: LiveCluster, *, requested_id: int | N
     return frozenset(known_ids)
 
 
-def claim_for(cluster_id: int, *, claimed_by: str, accept_new_cluster_id: bool, ports: VerifyDependencies) -> Claim:
+def claim_by_id(
+    cluster_id: int, *, claimed_by: str, accept_new_cluster_id: bool, dependencies: VerifyDependencies
+) -> PrefixClaim:
     """Claim the prefix if the cluster ID is known or accepted.
 
     Otherwise, defer the decision to `PrefixClaim.confirm`.
     """
-    claim = Claim(ports, cluster_id, claimed_by, accept_new_cluster_id)
+    claim = PrefixClaim(dependencies, cluster_id, claimed_by, accept_new_cluster_id)
     try:
-        marker = _claim(ports.archive, cluster_id, claimed_by=claimed_by, accept=accept_new_cluster_id)
+        marker = _claim_and_log(dependencies.archive, cluster_id, claimed_by=claimed_by, accept=accept_new_cluster_id)
     except ForeignCluster as rejection:
-        return replace(claim, refusal=rejection)
-    current_id = id_text(cluster_id)
+        return replace(claim, rejection=rejection)
+    current_id = format_etcd_id(cluster_id)
     newest_id = marker.etcd_cluster_ids[-1]
     if newest_id == current_id:
         return claim
@@ -129,8 +131,8 @@ def claim_for(cluster_id: int, *, claimed_by: str, accept_new_cluster_id: bool, 
     return replace(claim, warnings=(warning,))
 
 
-def _claim(
-    archive: Archive, cluster_id: int, *, claimed_by: str, accept: bool, like: str | None = None
+def _claim_and_log(
+    archive: Archive, cluster_id: int, *, claimed_by: str, accept: bool, matching_snapshot: str | None = None
 ) -> ClusterMarker:
     marker, change = claim_prefix(
         archive,
@@ -139,25 +141,25 @@ def _claim(
         accept_new_cluster_id=accept,
     )
     if change:
-        archive.emit("prefix.claimed", change=change, cluster_id=id_text(cluster_id), same_as=like)
+        archive.emit("prefix.claimed", change=change, cluster_id=format_etcd_id(cluster_id), same_as=matching_snapshot)
     return marker
 
 
 @dataclass(frozen=True, slots=True)
-class Claim:
+class PrefixClaim:
     """A cluster's provisional ownership of a store prefix, based only on its ID.
 
     `rejection` is set if the store does not know the ID.
     """
 
-    ports: VerifyDependencies
+    dependencies: VerifyDependencies
     cluster_id: int
     claimed_by: str
     accept_new_cluster_id: bool
-    refusal: ForeignCluster | None = None
+    rejection: ForeignCluster | None = None
     warnings: tuple[str, ...] = ()
 
-    def confirm(self, plain: Path, content: ClusterContent | None) -> tuple[str, ...]:
+    def confirm(self, plain: Path, content: ClusterFingerprint | None) -> tuple[str, ...]:
         """Confirm ownership by comparing an intact database with the stored snapshots, and return any warnings.
 
         If the content matches, an unknown ID is added to the marker. Raises ForeignCluster if the content belongs to
@@ -165,77 +167,87 @@ class Claim:
         """
         if self.accept_new_cluster_id:
             return ()
-        if self.refusal is not None and content == EMPTY:
-            raise self._refused("The cluster is empty")
+        if self.rejection is not None and content == EMPTY_FINGERPRINT:
+            raise self._rejection_error("The cluster is empty")
         try:
             with boltdb.open_versions(plain, in_place=False) as versions:
-                likeness, snapshot = self._compare(content or EMPTY, versions.records_at)
+                likeness, snapshot = self._compare(content or EMPTY_FINGERPRINT, versions.records_at)
         except StoreError as error:
-            if self.refusal is not None:
+            if self.rejection is not None:
                 raise
-            self.ports.context.events.emit("cluster.not_compared", level="warning", error_code=error.code)
+            self.dependencies.context.events.emit("cluster.not_compared", level="warning", error_code=error.code)
             return ()  # write-only credentials are sufficient if the ID is known
-        if likeness is Likeness.OTHER:
-            raise self._refused(f"The cluster's data does not match snapshot {snapshot}")
-        if self.refusal is None:
+        if likeness is ClusterMatch.DIFFERENT:
+            raise self._rejection_error(f"The cluster's data does not match snapshot {snapshot}")
+        if self.rejection is None:
             return ()
-        if likeness is Likeness.UNKNOWN:
+        if likeness is ClusterMatch.UNKNOWN:
             if not snapshot:
-                raise self._refused("The cluster has no data to compare with the stored snapshots")
-            rejection = self._refused(
+                raise self._rejection_error("The cluster has no data to compare with the stored snapshots")
+            rejection = self._rejection_error(
                 f"Cannot compare the cluster's data with snapshot {snapshot} without the snapshot's private key"
             )
-            command = f"etcd-dr snapshot save --cluster {self.ports.archive.cluster} --identity FILE"
+            command = f"etcd-dr snapshot save --cluster {self.dependencies.archive.cluster} --identity FILE"
             rejection.next_step = hint(
                 "To run the comparison, take a snapshot and specify the private key:",
                 ShellCommand(command),
                 rejection.next_step,
             )
             raise rejection
-        _claim(self.ports.archive, self.cluster_id, claimed_by=self.claimed_by, accept=True, like=snapshot)
-        message = f"the cluster has a new ID ({id_text(self.cluster_id)}), but its data matches snapshot {snapshot}"
+        _claim_and_log(
+            self.dependencies.archive,
+            self.cluster_id,
+            claimed_by=self.claimed_by,
+            accept=True,
+            matching_snapshot=snapshot,
+        )
+        message = (
+            f"the cluster has a new ID ({format_etcd_id(self.cluster_id)}), but its data matches snapshot {snapshot}"
+        )
         return (f"{message}. It is treated as the same cluster",)
 
-    def _compare(self, content: ClusterContent, records_at: RecordsAt) -> tuple[Likeness, str]:
+    def _compare(self, content: ClusterFingerprint, records_at: RecordLookup) -> tuple[ClusterMatch, str]:
         """Compare the content with the stored snapshots, and return the result and the ID of the deciding snapshot.
 
         If the result is unknown, the ID is empty or identifies an encrypted snapshot that could decide it.
         """
         mismatch_id = encrypted_id = ""
-        for snapshot in self._stored():
-            stored_content = snapshot.content or EMPTY
+        for snapshot in self._stored_snapshots():
+            stored_content = snapshot.content or EMPTY_FINGERPRINT
             cluster = snapshot.summary.cluster
-            likeness = stored_content.likeness(content, cluster=cluster, records_at=records_at)
-            if likeness is Likeness.SAME:
+            likeness = stored_content.compare(content, cluster=cluster, records_at=records_at)
+            if likeness is ClusterMatch.SAME:
                 return likeness, str(snapshot.id)
-            if likeness is Likeness.OTHER:
+            if likeness is ClusterMatch.DIFFERENT:
                 mismatch_id = mismatch_id or str(snapshot.id)
-            elif self.refusal is None and not mismatch_id and snapshot.content != EMPTY:
+            elif self.rejection is None and not mismatch_id and snapshot.content != EMPTY_FINGERPRINT:
                 break  # a known ID is accepted unless the latest non-empty snapshot contradicts it
             else:
                 encrypted_id = str(snapshot.id) if snapshot.content is None and snapshot.is_encrypted else ""
-        return (Likeness.OTHER, mismatch_id) if mismatch_id else (Likeness.UNKNOWN, encrypted_id)
+        return (ClusterMatch.DIFFERENT, mismatch_id) if mismatch_id else (ClusterMatch.UNKNOWN, encrypted_id)
 
-    def _stored(self) -> Iterator[Snapshot]:
+    def _stored_snapshots(self) -> Iterator[Snapshot]:
         """Yield the stored snapshots, newest first. The full catalog is read only if the newest is not sufficient.
 
         Snapshots from before 2026-12-23 have no content summary. If no snapshot has one, the newest is opened to
         compute it, if possible.
         """
-        dependencies = self.ports
-        archive = self.ports.archive
-        yield from read_catalogue(archive, newest=1, with_proofs=False, with_hidden=False).snapshots
-        snapshots = read_catalogue(archive, with_hidden=False).snapshots
+        dependencies = self.dependencies
+        archive = self.dependencies.archive
+        yield from read_catalog(archive, newest=1, with_verifications=False, with_hidden=False).snapshots
+        snapshots = read_catalog(archive, with_hidden=False).snapshots
         yield from reversed(snapshots)
         if snapshots and all(snapshot.content is None for snapshot in snapshots):
             with suppress(ConfigError, LocalStorageFull):
-                yield verify_snapshot(snapshots[-1], up_to=ProofLevel.INTACT, ports=dependencies, record=False).snapshot
+                yield verify_snapshot(
+                    snapshots[-1], up_to=VerificationLevel.INTACT, dependencies=dependencies, record=False
+                ).snapshot
 
-    def _refused(self, reason: str) -> ForeignCluster:
-        current_id = id_text(self.cluster_id)
-        rejection = self.refusal or _foreign(
+    def _rejection_error(self, reason: str) -> ForeignCluster:
+        current_id = format_etcd_id(self.cluster_id)
+        rejection = self.rejection or _foreign_cluster_error(
             f"the store prefix belongs to another cluster with the same ID ({current_id})",
-            self.ports.archive,
+            self.dependencies.archive,
             {"expected": current_id, "found": current_id},
         )
         return ForeignCluster(
@@ -246,7 +258,9 @@ class Claim:
         )
 
 
-def _foreign(message: str, archive: Archive, context: Mapping[str, str], signature_warning: str = "") -> ForeignCluster:
+def _foreign_cluster_error(
+    message: str, archive: Archive, context: Mapping[str, str], signature_warning: str = ""
+) -> ForeignCluster:
     """Return a ForeignCluster error with a hint for each possible cause, because only the user knows which applies."""
     return ForeignCluster(
         message,

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Protocol
 
-from etcd_dr.domain.cluster import Member, id_text
+from etcd_dr.domain.cluster import Member, format_etcd_id
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.signatures import UNSIGNED
@@ -29,15 +29,15 @@ from etcd_dr.domain.snapshots.manifest import (
     StoredHashKv,
     TopologyMember,
 )
-from etcd_dr.domain.snapshots.proof import Proof, ProofName, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import Verification, VerificationName, VerificationResult
 from etcd_dr.domain.stored_membership import MisrecordedMember
 from etcd_dr.domain.usage import StoredUsage
 from etcd_dr.errors import Busy, Cancelled, StoreError, StoreFull
 from etcd_dr.ports.codec import Encoder
 from etcd_dr.ports.context import Context
 from etcd_dr.workflows import ensure_configured
-from etcd_dr.workflows.archive import Archive, name_snapshot, unnamed_snapshots
+from etcd_dr.workflows.archive import Archive, read_unreferenced_snapshots, record_newest_snapshot
 
 
 class StoreCheckDependencies(Protocol):
@@ -72,7 +72,7 @@ def check_can_store(dependencies: StoreCheckDependencies) -> None:
 def commit_snapshot(
     archive: Archive,
     manifest: Manifest,
-    verifications: Sequence[Proof],
+    verifications: Sequence[Verification],
     *,
     confirm: Callable[[Manifest], object] | None = None,
 ) -> Snapshot:
@@ -85,13 +85,13 @@ def commit_snapshot(
     written = {}
     try:
         for verification in verifications:
-            written[str(_append_proof(archive, manifest.snapshot_id, verification))] = verification.model_dump(
+            written[str(_write_verification(archive, manifest.snapshot_id, verification))] = verification.model_dump(
                 mode="json"
             )
     except StoreError:
         discard_folder(archive, manifest.snapshot_id)
         raise
-    previous = unnamed_snapshots(archive) if archive.store.signatures.own_key else ()
+    previous = read_unreferenced_snapshots(archive) if archive.store.signatures.public_key else ()
     manifest = manifest.replace(proofs_at_commit=written, previous=previous)
     if confirm is not None:
         try:
@@ -106,7 +106,7 @@ def commit_snapshot(
             discard_folder(archive, manifest.snapshot_id)
         raise
     signatures = archive.store.signatures
-    return Snapshot.of(manifest, tuple(verifications), vouching=signatures.trusts(signatures.own_key) or UNSIGNED)
+    return Snapshot.of(manifest, tuple(verifications), signature=signatures.trusts(signatures.public_key) or UNSIGNED)
 
 
 def put_manifest(archive: Archive, manifest: Manifest) -> None:
@@ -115,16 +115,18 @@ def put_manifest(archive: Archive, manifest: Manifest) -> None:
     This function is idempotent. Raises ObjectExists if a different manifest already exists.
     """
     signed = archive.write_once(archive.layout.manifest(manifest.snapshot_id), manifest)
-    name_snapshot(archive, manifest, signed)
+    record_newest_snapshot(archive, manifest, signed)
 
 
-def _append_proof(archive: Archive, snapshot_id: SnapshotId, verification: Proof) -> ProofName:
-    name = ProofName(verification.level, verification.at, archive.context.tokens.token())
-    archive.write_once(f"{archive.layout.proofs(snapshot_id)}{name}", verification)
+def _write_verification(archive: Archive, snapshot_id: SnapshotId, verification: Verification) -> VerificationName:
+    name = VerificationName(verification.level, verification.at, archive.context.tokens.token())
+    archive.write_once(f"{archive.layout.verifications(snapshot_id)}{name}", verification)
     return name
 
 
-def record_proofs(archive: Archive, snapshot_id: SnapshotId, verifications: Sequence[Proof]) -> StoreError | None:
+def record_verifications(
+    archive: Archive, snapshot_id: SnapshotId, verifications: Sequence[Verification]
+) -> StoreError | None:
     """Store the conclusive verification results, and return the error if a write fails.
 
     The error is returned instead of raised, so that the caller can report the results even if the store is read-only,
@@ -132,8 +134,8 @@ def record_proofs(archive: Archive, snapshot_id: SnapshotId, verifications: Sequ
     """
     try:
         for verification in verifications:
-            if verification.result is not ProofResult.INCONCLUSIVE:
-                _append_proof(archive, snapshot_id, verification)
+            if verification.result is not VerificationResult.INCONCLUSIVE:
+                _write_verification(archive, snapshot_id, verification)
     except StoreError as error:
         return error
     return None
@@ -172,11 +174,11 @@ def database_facts(
         storage_version=status.storage_version,
         cluster_version=status.cluster_version,
         auth_enabled=status.auth_enabled,
-        alarms=tuple(f"{alarm.kind}:{id_text(alarm.member_id)}" for alarm in status.alarms),
+        alarms=tuple(f"{alarm.kind}:{format_etcd_id(alarm.member_id)}" for alarm in status.alarms),
         consistent_index=status.consistent_index,
         downgrade_to=status.downgrade_to,
         misrecorded=tuple(
-            MisrecordedEntry(id=id_text(member.id), name=member.name, is_really=member.is_really.value)
+            MisrecordedEntry(id=format_etcd_id(member.id), name=member.name, is_really=member.actual_role.value)
             for member in misrecorded
         ),
     )
@@ -200,7 +202,7 @@ def topology_of(members: Iterable[Member]) -> tuple[TopologyMember, ...]:
     """Convert members to the format that manifests use."""
     return tuple(
         TopologyMember(
-            id=id_text(member.id),
+            id=format_etcd_id(member.id),
             name=member.name,
             peer_urls=member.peer_urls,
             client_urls=member.client_urls,

@@ -28,16 +28,22 @@ from etcd_dr.domain.database import NEVER_COMPACTED, DatabaseStatus, HashKv
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.member_choice import ObservedMember, Witnesses, choose_witnesses
-from etcd_dr.domain.snapshots.proof import HashKvWitness, Proof, ProofLevel, ProofOrigin, ProofResult
-from etcd_dr.domain.text import count
+from etcd_dr.domain.snapshots.verification import (
+    HashKvWitness,
+    Verification,
+    VerificationLevel,
+    VerificationOrigin,
+    VerificationResult,
+)
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import EtcdError, RevisionUnavailable
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import EtcdMember
 from etcd_dr.workflows.health.observe_members import LiveCluster, read_with_quorum
 
-_MOST_FINDINGS = 50
+_MAX_FINDINGS = 50
 _UNKNOWN_SOURCE = 0
-_NEWEST = 0  # Revision 0 selects the current revision (rpc.proto, HashKVRequest).
+CURRENT_REVISION = 0  # Revision 0 selects the current revision (rpc.proto, HashKVRequest).
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,13 +52,13 @@ class PlainFile:
 
     path: Path
     digest: Digest
-    origin: ProofOrigin
+    origin: VerificationOrigin
     stored_digest: Digest | None = None
 
 
-def prove_intact(
+def verify_intact(
     file: PlainFile, *, trailer_verified: bool, context: Context, with_usage: bool = False
-) -> tuple[Proof, DatabaseStatus | None]:
+) -> tuple[Verification, DatabaseStatus | None]:
     """Check the file's integrity. Return the result and, if the database is intact, its status.
 
     Set `trailer_verified` if the trailing checksum was already checked during streaming. Damage is reported in the
@@ -70,21 +76,21 @@ def prove_intact(
     )
     status = examination.status if examination.is_intact else None
     errors = examination.errors
-    findings = [f"{finding.code} {finding.where}: {finding.detail}" for finding in (*errors, *examination.warnings)]
-    omitted_count = len(findings) - _MOST_FINDINGS + examination.suppressed_finding_count
-    findings = findings[:_MOST_FINDINGS]
+    findings = [f"{finding.code} {finding.location}: {finding.detail}" for finding in (*errors, *examination.warnings)]
+    omitted_count = len(findings) - _MAX_FINDINGS + examination.suppressed_finding_count
+    findings = findings[:_MAX_FINDINGS]
     if omitted_count > 0:
         findings.append(f"and {omitted_count} more")
     if status is not None:
         trailer = "checksum valid" if examination.trailer.present else "no checksum in the file"
-        detail = f"{trailer}, all pages read, {count(status.record_count, 'record')} in the correct order"
+        detail = f"{trailer}, all pages read, {format_count(status.record_count, 'record')} in the correct order"
     elif errors:
-        detail = f"the database is damaged: {errors[0].code} at {errors[0].where}: {errors[0].detail}"
+        detail = f"the database is damaged: {errors[0].code} at {errors[0].location}: {errors[0].detail}"
     else:
         detail = "the database is damaged: it cannot be read completely"
-    verification = Proof(
-        level=ProofLevel.INTACT,
-        result=ProofResult.FAILED if status is None else ProofResult.PASSED,
+    verification = Verification(
+        level=VerificationLevel.INTACT,
+        result=VerificationResult.FAILED if status is None else VerificationResult.PASSED,
         at=at,
         made_from=file.origin,
         detail=detail,
@@ -105,7 +111,7 @@ class LiveHash:
     problem: str = ""
 
 
-def ask_hash(
+def request_hash(
     connection: EtcdMember,
     observed: ObservedMember,
     *,
@@ -135,7 +141,7 @@ def ask_hash(
         return LiveHash(observed, problem=f"{observed.label}: {error.message} ({error.code})")
 
 
-def prove_consistent(
+def verify_consistent(
     file: PlainFile,
     status: DatabaseStatus,
     live: LiveCluster,
@@ -145,7 +151,7 @@ def prove_consistent(
     limits: SnapshotLimits,
     context: Context,
     early: Callable[[], LiveHash] | None = None,
-) -> Proof:
+) -> Verification:
     """Compare the hash of an intact snapshot file with the hashes of live members.
 
     `source_id` is the member that provided the snapshot, or 0 if it is unknown. `early` waits for the hash that was
@@ -163,17 +169,17 @@ def prove_consistent(
         wanted=limits.witness_count,
         by_copy=limits.hashed_by == "copy",
     )
-    comparison = _Comparison(file, status, live, witnesses, source_id, limits, context)
-    with context.cancellation.on_cancel(live.hang_up):
+    comparison = _LiveHashComparison(file, status, live, witnesses, source_id, limits, context)
+    with context.cancellation.on_cancel(live.close_connections):
         if early is not None:
             comparison.compare(early())
-        comparison.ask_in_order()
+        comparison.query_members()
     context.raise_if_cancelled()
     result, detail = comparison.verdict()
-    if limits.hashed_by == "copy" and comparison.answers:
+    if limits.hashed_by == "copy" and comparison.results:
         detail += ". Member hashes were computed locally from an additional snapshot of each member"
-    return Proof(
-        level=ProofLevel.CONSISTENT,
+    return Verification(
+        level=VerificationLevel.CONSISTENT,
         result=result,
         at=at,
         made_from=file.origin,
@@ -181,17 +187,17 @@ def prove_consistent(
         tool_version=__version__,
         plain_digest=file.digest,
         stored_digest=file.stored_digest,
-        witnesses=tuple(comparison.answers),
+        witnesses=tuple(comparison.results),
         findings=tuple(
             f"hash.mismatch {witness.member}"
-            for witness in comparison.answers
+            for witness in comparison.results
             if witness.live_hash != witness.file_hash
         ),
     )
 
 
 @dataclass(slots=True)
-class _Comparison:
+class _LiveHashComparison:
     """Compares a snapshot file's hash with live members and collects the results."""
 
     file: PlainFile
@@ -201,33 +207,33 @@ class _Comparison:
     source_id: int | None
     limits: SnapshotLimits
     context: Context
-    known: dict[tuple[int, int], HashKv] = field(default_factory=dict)
-    answers: list[HashKvWitness] = field(default_factory=list)
+    file_hashes: dict[tuple[int, int], HashKv] = field(default_factory=dict)
+    results: list[HashKvWitness] = field(default_factory=list)
     compared: list[ObservedMember] = field(default_factory=list)
     problems: list[str] = field(default_factory=list)
 
-    def ask_in_order(self) -> None:
+    def query_members(self) -> None:
         """Query the members one at a time until enough hashes have been compared."""
         for observed in self.witnesses.in_order:
-            if len(self.answers) >= self.witnesses.wanted and self._has_whom_it_needs():
+            if len(self.results) >= self.witnesses.wanted and self._has_required_witness():
                 return
-            self._ask(observed)
-        if self.witnesses.last_resort is not None and not self._has_whom_it_needs():
-            self._ask(self.witnesses.last_resort)
+            self._query_member(observed)
+        if self.witnesses.last_resort is not None and not self._has_required_witness():
+            self._query_member(self.witnesses.last_resort)
 
-    def _has_whom_it_needs(self) -> bool:
-        return bool(self.answers) and (not self.witnesses.needs_another or self._has_another_than_source())
+    def _has_required_witness(self) -> bool:
+        return bool(self.results) and (not self.witnesses.needs_another or self._has_independent_witness())
 
-    def _has_another_than_source(self) -> bool:
+    def _has_independent_witness(self) -> bool:
         if self.source_id == _UNKNOWN_SOURCE:  # Any single member could be the source.
             return len({member.id for member in self.compared}) > 1
         return any(member.id != self.source_id for member in self.compared)
 
-    def _ask(self, observed: ObservedMember) -> None:
+    def _query_member(self, observed: ObservedMember) -> None:
         if observed in self.compared:
             return
-        for revision in (self.status.current_revision, _NEWEST):
-            response = ask_hash(
+        for revision in (self.status.current_revision, CURRENT_REVISION):
+            response = request_hash(
                 self.live.connections[observed.endpoint],
                 observed,
                 revision=revision,
@@ -249,11 +255,11 @@ class _Comparison:
             file_hash = self._hash_at(response.revision, response.compact_revision)
         except RevisionUnavailable as error:
             self.problems.append(
-                f"{live.observed.label}: cannot hash the snapshot at {_place(response)}: {error.message}"
+                f"{live.observed.label}: cannot hash the snapshot at {format_revisions(response)}: {error.message}"
             )
             return False
         self.compared.append(live.observed)
-        self.answers.append(
+        self.results.append(
             HashKvWitness(
                 member=live.observed.label,
                 revision=response.revision,
@@ -270,8 +276,8 @@ class _Comparison:
         precomputed = self.status.hash_kv
         if precomputed is not None and revisions == (precomputed.revision, precomputed.compact_revision):
             return precomputed
-        if revisions not in self.known:
-            self.known[revisions] = boltdb.hash_kv(
+        if revisions not in self.file_hashes:
+            self.file_hashes[revisions] = boltdb.hash_kv(
                 self.file.path,
                 revision=revision,
                 compact_revision=compact_revision,
@@ -279,50 +285,50 @@ class _Comparison:
                 scratch=self.file.path.parent,
                 stop=self.context.raise_if_cancelled,
             )
-        return self.known[revisions]
+        return self.file_hashes[revisions]
 
-    def _spared(self) -> Iterator[str]:
+    def _describe_skipped_leader(self) -> Iterator[str]:
         """Yield an explanation if the leader was skipped."""
-        if self.witnesses.spared is not None:
+        if self.witnesses.skipped_leader is not None:
             yield (
-                f"skipped the leader {self.witnesses.spared.label} to avoid blocking writes while hashing: the "
+                f"skipped the leader {self.witnesses.skipped_leader.label} to avoid blocking writes while hashing: the "
                 f"database size ({self.status.total_size_bytes} bytes) exceeds snapshot.hash_max_bytes "
                 f"({self.limits.hash_max_bytes})"
             )
 
-    def verdict(self) -> tuple[ProofResult, str]:
+    def verdict(self) -> tuple[VerificationResult, str]:
         proxies = [f"{member.endpoint} is a gRPC proxy" for member in self.live.members if member.is_proxy]
-        problems = [*self.problems, *self._spared(), *proxies]
+        problems = [*self.problems, *self._describe_skipped_leader(), *proxies]
         problem_note = f" ({'; '.join(problems)})" if problems else ""
-        mismatches = [witness for witness in self.answers if witness.live_hash != witness.file_hash]
+        mismatches = [witness for witness in self.results if witness.live_hash != witness.file_hash]
         if mismatches:
             description = ", ".join(
-                f"{witness.member} has hash {witness.live_hash} instead of {witness.file_hash} at {_place(witness)}"
+                f"{witness.member} has hash {witness.live_hash} instead of {witness.file_hash} at {format_revisions(witness)}"
                 for witness in mismatches
             )
-            return ProofResult.FAILED, f"the snapshot differs from the data of live members: {description}"
-        if not self.answers:
-            return ProofResult.INCONCLUSIVE, f"no member was available for comparison{problem_note}"
-        description = _describe_witnesses(self.answers)
-        if self.witnesses.needs_another and not self._has_another_than_source():
+            return VerificationResult.FAILED, f"the snapshot differs from the data of live members: {description}"
+        if not self.results:
+            return VerificationResult.INCONCLUSIVE, f"no member was available for comparison{problem_note}"
+        description = _describe_witnesses(self.results)
+        if self.witnesses.needs_another and not self._has_independent_witness():
             verb = "may be" if self.source_id == _UNKNOWN_SOURCE else "is"
             detail = (
                 f"the hash matches {description}, but that member {verb} the source of the snapshot. No other "
                 f"member was available for comparison{problem_note}"
             )
-            return ProofResult.INCONCLUSIVE, detail
-        return ProofResult.PASSED, f"same hash as {description}"
+            return VerificationResult.INCONCLUSIVE, detail
+        return VerificationResult.PASSED, f"same hash as {description}"
 
 
 def _describe_witnesses(witnesses: Sequence[HashKvWitness]) -> str:
     """Return the member names grouped by revision, such as "m2 and m3 at revision 851 (never compacted)"."""
     members_by_revision: dict[str, list[str]] = {}
     for witness in witnesses:
-        members_by_revision.setdefault(_place(witness), []).append(witness.member)
+        members_by_revision.setdefault(format_revisions(witness), []).append(witness.member)
     return " and as ".join(f"{' and '.join(names)} at {revision}" for revision, names in members_by_revision.items())
 
 
-def _place(response: HashKv | HashKvWitness) -> str:
+def format_revisions(response: HashKv | HashKvWitness) -> str:
     is_uncompacted = response.compact_revision <= NEVER_COMPACTED
     compacted = "never compacted" if is_uncompacted else f"compacted at {response.compact_revision}"
     return f"revision {response.revision} ({compacted})"

@@ -19,14 +19,14 @@ from etcd_dr import boltdb
 from etcd_dr.domain.database import DatabaseCopy
 from etcd_dr.domain.nodes.talos import DATABASE_FILE
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import AccessDenied, EtcdError, LocalStorageFull, NoUsableMember
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.control_plane import TalosFleet, TalosNode
-from etcd_dr.ports.machine import ScratchSpace
+from etcd_dr.ports.files import ScratchSpace
 
-_TRIES = 3
+_MAX_ATTEMPTS = 3
 
 
 class DisasterCopyDependencies(Protocol):
@@ -55,7 +55,7 @@ class BestCopy:
 
 
 @contextmanager
-def best_copy(addresses: Sequence[str], *, ports: DisasterCopyDependencies) -> Iterator[BestCopy]:
+def open_best_copy(addresses: Sequence[str], *, dependencies: DisasterCopyDependencies) -> Iterator[BestCopy]:
     """Yield the most up-to-date intact copy of the database, and remove it on exit.
 
     Raises AccessDenied if all nodes deny access, NoUsableMember if no node has an intact copy, and LocalStorageFull if
@@ -66,10 +66,10 @@ def best_copy(addresses: Sequence[str], *, ports: DisasterCopyDependencies) -> I
     best: tuple[DatabaseCopy, Path] | None = None
     with ExitStack() as best_stack:
         for address in addresses:
-            ports.context.raise_if_cancelled()
+            dependencies.context.raise_if_cancelled()
             with ExitStack() as attempt_stack:
                 try:
-                    copy, path = _whole_copy(address, attempt_stack, ports)
+                    copy, path = _copy_with_retries(address, attempt_stack, dependencies)
                 except (EtcdError, LocalStorageFull) as error:
                     if isinstance(error, LocalStorageFull) and best is None:
                         raise
@@ -87,7 +87,7 @@ def best_copy(addresses: Sequence[str], *, ports: DisasterCopyDependencies) -> I
                 raise denials[0]
             problems = "; ".join(f"{copy.address}: {copy.problem}" for copy in copies)
             raise NoUsableMember(
-                f"cannot copy an intact database from any node (tried {count(len(copies), 'node')}): {problems}",
+                f"cannot copy an intact database from any node (tried {format_count(len(copies), 'node')}): {problems}",
                 next_step=hint(
                     "Diagnose the nodes, and list the existing snapshots:",
                     ShellCommand("etcd-dr doctor"),
@@ -96,28 +96,30 @@ def best_copy(addresses: Sequence[str], *, ports: DisasterCopyDependencies) -> I
                 context={copy.address: copy.problem for copy in copies},
             )
         for copy in copies:
-            ports.context.events.emit(
+            dependencies.context.events.emit(
                 "database.copied", node=copy.address, bytes=copy.size_bytes, reason=copy.problem or None
             )
         chosen, path = best
         yield BestCopy(path, chosen, tuple(copies))
 
 
-def _whole_copy(address: str, stack: ExitStack, dependencies: DisasterCopyDependencies) -> tuple[DatabaseCopy, Path]:
+def _copy_with_retries(
+    address: str, stack: ExitStack, dependencies: DisasterCopyDependencies
+) -> tuple[DatabaseCopy, Path]:
     """Return the first intact copy, or the last attempt if all are damaged. `stack` owns the copy's file."""
-    for _ in range(_TRIES - 1):
-        copy, path = _one_copy(address, stack, dependencies)
+    for _ in range(_MAX_ATTEMPTS - 1):
+        copy, path = _copy_database(address, stack, dependencies)
         if copy.status is not None:
             return copy, path
         stack.close()
-    return _one_copy(address, stack, dependencies)
+    return _copy_database(address, stack, dependencies)
 
 
-def _one_copy(address: str, stack: ExitStack, dependencies: DisasterCopyDependencies) -> tuple[DatabaseCopy, Path]:
+def _copy_database(address: str, stack: ExitStack, dependencies: DisasterCopyDependencies) -> tuple[DatabaseCopy, Path]:
     context = dependencies.context
     limits = dependencies.limits
     with closing(dependencies.fleet.open(address)) as node:
-        size_bytes = _size_on(node, deadline=limits.call_deadline)
+        size_bytes = _database_size(node, deadline=limits.call_deadline)
         scratch = stack.enter_context(dependencies.scratch.create(expected_bytes=size_bytes))
         with (
             context.phase(f"copying from {address}", total_bytes=size_bytes or None) as phase,
@@ -135,12 +137,12 @@ def _one_copy(address: str, stack: ExitStack, dependencies: DisasterCopyDependen
     examination = boltdb.examine(scratch.path, workers=1)
     if not examination.is_intact:
         first = next(iter(examination.errors), None)
-        damage = f"{first.code} at {first.where}" if first else "it cannot be read completely"
+        damage = f"{first.code} at {first.location}" if first else "it cannot be read completely"
         return DatabaseCopy(address, phase.count_bytes, problem=f"the database is damaged: {damage}"), scratch.path
     return DatabaseCopy(address, phase.count_bytes, examination.status), scratch.path
 
 
-def _size_on(node: TalosNode, *, deadline: float) -> int:
+def _database_size(node: TalosNode, *, deadline: float) -> int:
     """Return the size of the node's database, or 0 on failure. Reading the file then gives a more useful error."""
     directory, _, name = DATABASE_FILE.rpartition("/")
     try:

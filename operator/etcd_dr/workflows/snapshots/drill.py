@@ -29,46 +29,51 @@ from typing import Protocol
 
 from etcd_dr import __version__, boltdb
 from etcd_dr.config.cluster import DrillSection
-from etcd_dr.domain.changes.change_log import Moment
-from etcd_dr.domain.changes.choosing import MomentToDrill
+from etcd_dr.domain.changes.change_log import RestorePoint
+from etcd_dr.domain.changes.selection import DrillRestorePoint
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.health.log_causes import log_end
+from etcd_dr.domain.health.log_causes import format_log_excerpt
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.recovery.versions import server_version
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
-from etcd_dr.domain.snapshots.proof import (
-    DrillCheck,
-    DrilledMoment,
-    DrillRecord,
-    Proof,
-    ProofLevel,
-    ProofOrigin,
-    ProofResult,
-    drill_record,
-    room_needed_bytes,
-    verdict,
-)
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import one_line
+from etcd_dr.domain.snapshots.verification import (
+    DrillCheck,
+    DrillRecord,
+    PointInTimeDrillResult,
+    Verification,
+    VerificationLevel,
+    VerificationOrigin,
+    VerificationResult,
+    combine_drill_checks,
+    drill_disk_space_bytes,
+    drill_record,
+)
+from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.errors import EtcdError, MemberUnreachable, ObjectMissing, RevisionUnavailable, SnapshotDamaged, StoreError
 from etcd_dr.ports.context import Phase
 from etcd_dr.ports.etcd import EtcdLogin
-from etcd_dr.ports.machine import FileSink, ScratchDirectories
+from etcd_dr.ports.files import FileSink, ScratchDirectories
 from etcd_dr.ports.programs import MemberHost
-from etcd_dr.workflows.changes.build import ApplyChangesDependencies, BuiltMoment, put_behind, room_for
-from etcd_dr.workflows.changes.read import UNUSABLE
-from etcd_dr.workflows.snapshots.commit import record_proofs
-from etcd_dr.workflows.snapshots.database import PlainFile, prove_intact
+from etcd_dr.workflows.changes.build import (
+    ApplyChangesDependencies,
+    RestorePointFile,
+    apply_changes,
+    estimate_database_bytes,
+)
+from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS
+from etcd_dr.workflows.snapshots.bump_revision import SingleMemberRestoreDependencies, restore_single_member
+from etcd_dr.workflows.snapshots.commit import record_verifications
+from etcd_dr.workflows.snapshots.database import PlainFile, verify_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import KeyFileDependencies, try_stored_key_files
 from etcd_dr.workflows.snapshots.member_comparison import MemberComparison
-from etcd_dr.workflows.snapshots.raise_revisions import SingleMemberRestoreDependencies, restore_alone
 from etcd_dr.workflows.transfer import fetch_snapshot
 
 _MEMBER = "drill"
 _CALL_SECONDS = 60.0
-_CHEAP_BYTES = 32 << 20
+_MAX_CATCH_UP_BYTES = 32 << 20
 """The maximum stored size of the change log segments that a drill reads to reach the next snapshot."""
 
 
@@ -98,37 +103,39 @@ class DrillOutcome:
     """
 
     snapshot: Snapshot
-    proof: Proof
+    verification: Verification
     record: DrillRecord
     checks: tuple[DrillCheck, ...]
     duration_seconds: float
-    refusal: StoreError | None = None
+    store_error: StoreError | None = None
     key_files: tuple[KeyFileTrial, ...] = ()
 
     @property
-    def not_recorded(self) -> str | None:
+    def store_error_message(self) -> str | None:
         """The error message if the verification could not be stored, or None otherwise."""
-        return str(self.refusal) if self.refusal is not None else None
+        return str(self.store_error) if self.store_error is not None else None
 
     @property
     def is_restorable(self) -> bool:
-        return self.proof.passed
+        return self.verification.passed
 
     @property
-    def failed_moment(self) -> DrilledMoment | None:
+    def failed_restore_point(self) -> PointInTimeDrillResult | None:
         """The result of the point-in-time restore if it failed, or None otherwise."""
         restore_point = self.record.moment
-        return restore_point if restore_point is not None and restore_point.result is ProofResult.FAILED else None
+        return (
+            restore_point if restore_point is not None and restore_point.result is VerificationResult.FAILED else None
+        )
 
 
 def drill_restore(
     snapshot: Snapshot,
     *,
-    ports: DrillDependencies,
+    dependencies: DrillDependencies,
     settings: DrillSection,
     objective: timedelta | None = None,
     scratch: Path | None = None,
-    moment: MomentToDrill | None = None,
+    restore_point: DrillRestorePoint | None = None,
     record: bool = True,
     server: EtcdVersion | None = None,
 ) -> DrillOutcome:
@@ -145,11 +152,11 @@ def drill_restore(
     Cancelled, or an EtcdError from the temporary member.
     """
     release = server or server_version(snapshot.manifest)
-    drill = _Drill(snapshot, ports, settings, release, objective, scratch, moment)
-    return drill.carry_out(record=record and server is None)
+    drill = _Drill(snapshot, dependencies, settings, release, objective, scratch, restore_point)
+    return drill.run(record=record and server is None)
 
 
-class _Refuted(Exception):
+class _DrillCheckFailed(Exception):
     """Raised with the failed check if the snapshot cannot be restored."""
 
     def __init__(self, name: str, detail: str) -> None:
@@ -160,12 +167,12 @@ class _Refuted(Exception):
 @dataclass(slots=True)
 class _Drill:
     snapshot: Snapshot
-    ports: DrillDependencies
+    dependencies: DrillDependencies
     settings: DrillSection
     server: EtcdVersion | None
     objective: timedelta | None
     scratch: Path | None
-    moment: MomentToDrill | None
+    restore_point: DrillRestorePoint | None
     phases: list[Phase] = field(default_factory=list)
     checks: list[DrillCheck] = field(default_factory=list)
     restored_with: str = ""
@@ -173,18 +180,20 @@ class _Drill:
     keys_compared: int = 0
     key_files: tuple[KeyFileTrial, ...] = ()
     expects: Expectations | None = None
-    drilled_moment: DrilledMoment | None = None
+    restore_point_result: PointInTimeDrillResult | None = None
 
-    def carry_out(self, *, record: bool) -> DrillOutcome:
-        dependencies = self.ports
-        clock = self.ports.context.clock
+    def run(self, *, record: bool) -> DrillOutcome:
+        dependencies = self.dependencies
+        clock = self.dependencies.context.clock
         started = clock.monotonic()
         for name in dependencies.directories.sweep():
             dependencies.context.events.emit("drill.swept", level="warning", file=name)
         self.restored_with = str(dependencies.restorer.version_for(self.server))
         self.started_with = str(dependencies.host.version_for(self.server))
         size = self.snapshot.summary.database_bytes
-        required_bytes = room_needed_bytes(size if self.moment is None else room_for(self.moment.moment))
+        required_bytes = drill_disk_space_bytes(
+            size if self.restore_point is None else estimate_database_bytes(self.restore_point.restore_point)
+        )
         with dependencies.directories.open(expected_bytes=required_bytes) as directory:
             try:
                 plain = self.scratch or self._fetch(directory / "snapshot.db")  # 1
@@ -196,28 +205,28 @@ class _Drill:
                     context=dependencies.context,
                     known=self.snapshot.expects,
                 )
-                self.key_files = try_stored_key_files(plain, self.snapshot.manifest, ports=dependencies)
+                self.key_files = try_stored_key_files(plain, self.snapshot.manifest, dependencies=dependencies)
                 data_dir = directory / f"{_MEMBER}.etcd"
                 self.restore(plain, data_dir)  # 3
                 self.start_and_compare(plain, data_dir, status)  # 4, 5
-                if self.moment is not None and self.scratch is None:  # 6
+                if self.restore_point is not None and self.scratch is None:  # 6
                     shutil.rmtree(data_dir)
-                    self.drilled_moment = self._drill_moment(self.moment, plain)
-            except _Refuted as failure:
+                    self.restore_point_result = self._drill_restore_point(self.restore_point, plain)
+            except _DrillCheckFailed as failure:
                 self.checks.append(failure.check)
         outcome = self._outcome(clock.monotonic() - started)
         if record:
-            store_error = record_proofs(dependencies.archive, self.snapshot.id, [outcome.proof])
-            outcome = replace(outcome, refusal=store_error)
-        self._report(outcome)
+            store_error = record_verifications(dependencies.archive, self.snapshot.id, [outcome.verification])
+            outcome = replace(outcome, store_error=store_error)
+        self._log_outcome(outcome)
         return outcome
 
-    def _passed(self, name: str, detail: str) -> None:
+    def _record_pass(self, name: str, detail: str) -> None:
         self.checks.append(DrillCheck(name, detail, passed=True))
 
     def _fetch(self, destination: Path) -> Path:
-        dependencies = self.ports
-        clock = self.ports.context.clock
+        dependencies = self.dependencies
+        clock = self.dependencies.context.clock
         started = clock.monotonic()
         try:
             fetched = fetch_snapshot(
@@ -228,50 +237,50 @@ class _Drill:
                 files=dependencies.files,
             )
         except (SnapshotDamaged, ObjectMissing) as error:
-            raise _Refuted("stored", error.message) from error
+            raise _DrillCheckFailed("stored", error.message) from error
         finally:
             self.phases.append(Phase("fetching", clock.monotonic() - started))
-        self._passed("stored", "the object matches the checksums in the manifest")
+        self._record_pass("stored", "the object matches the checksums in the manifest")
         return fetched.path
 
     def _verify(self, plain: Path) -> DatabaseStatus:
         manifest = self.snapshot.manifest
         file = PlainFile(plain, manifest.plain_digest, self._origin, manifest.stored_digest)
-        with self.ports.context.phase("verifying", among=self.phases):
-            verification, status = prove_intact(
-                file, trailer_verified=manifest.trailer_digest is None, context=self.ports.context
+        with self.dependencies.context.phase("verifying", phases=self.phases):
+            verification, status = verify_intact(
+                file, trailer_verified=manifest.trailer_digest is None, context=self.dependencies.context
             )
-        self.ports.context.raise_if_cancelled()
+        self.dependencies.context.raise_if_cancelled()
         if status is None:
-            raise _Refuted("intact", verification.detail)
-        self._passed("intact", verification.detail)
+            raise _DrillCheckFailed("intact", verification.detail)
+        self._record_pass("intact", verification.detail)
         return status
 
     @property
-    def _origin(self) -> ProofOrigin:
-        return ProofOrigin.SCRATCH if self.scratch else ProofOrigin.STORED_OBJECT
+    def _origin(self) -> VerificationOrigin:
+        return VerificationOrigin.SCRATCH if self.scratch else VerificationOrigin.STORED_OBJECT
 
     def restore(self, plain: Path, data_dir: Path) -> None:
-        dependencies = self.ports
-        with dependencies.context.phase("restoring", among=self.phases):
+        dependencies = self.dependencies
+        with dependencies.context.phase("restoring", phases=self.phases):
             try:
-                restore_alone(
+                restore_single_member(
                     plain,
                     data_dir,
-                    ports=dependencies,
+                    dependencies=dependencies,
                     server=self.server,
                     name=_MEMBER,
                     peer_urls=(dependencies.host.peer_url,),
                     checks_trailer=self.snapshot.manifest.trailer_digest is not None,
                 )
             except SnapshotDamaged as error:
-                raise _Refuted("restored", error.message) from error
-        self._passed("restored", f"restored with etcd's restore tool (version {self.restored_with})")
+                raise _DrillCheckFailed("restored", error.message) from error
+        self._record_pass("restored", f"restored with etcd's restore tool (version {self.restored_with})")
 
     def start_and_compare(self, plain: Path, data_dir: Path, status: DatabaseStatus) -> None:
-        context = self.ports.context
+        context = self.dependencies.context
         settings = self.settings
-        running = self.ports.host.run(
+        running = self.dependencies.host.run(
             data_dir,
             name=_MEMBER,
             server=self.server,
@@ -279,24 +288,24 @@ class _Drill:
             deadline=settings.start_timeout.total_seconds(),
         )
         with ExitStack() as stack:
-            with context.phase("starting", among=self.phases):
+            with context.phase("starting", phases=self.phases):
                 try:
                     member = stack.enter_context(running)
                 except MemberUnreachable as error:
-                    log_tail = one_line(log_end(str(error.context.get("log", "")).splitlines()))
+                    log_tail = collapse_whitespace(format_log_excerpt(str(error.context.get("log", "")).splitlines()))
                     detail = (
                         f"etcd {self.started_with} failed to start on the restored data: {error.message}. {log_tail}"
                     )
-                    raise _Refuted("started", detail) from error
-            self._passed("started", f"etcd {self.started_with} started with the restored data")
+                    raise _DrillCheckFailed("started", detail) from error
+            self._record_pass("started", f"etcd {self.started_with} started with the restored data")
             comparison = MemberComparison(
                 plain, member, status, self.snapshot.manifest, _CALL_SECONDS, context.raise_if_cancelled
             )
-            with context.phase("comparing", among=self.phases):
+            with context.phase("comparing", phases=self.phases):
                 try:
-                    checks, self.keys_compared = comparison.carry_out(
+                    checks, self.keys_compared = comparison.run(
                         sample=settings.sample_keys,
-                        chance=random.Random(context.tokens.token()),  # noqa: S311 - only selects sample keys
+                        rng=random.Random(context.tokens.token()),  # noqa: S311 - only selects sample keys
                     )
                 except EtcdError:
                     context.raise_if_cancelled()  # cancellation stops the member, which makes its requests fail
@@ -304,52 +313,54 @@ class _Drill:
         context.raise_if_cancelled()
         self.checks += checks
 
-    def _drill_moment(self, request: MomentToDrill, plain: Path) -> DrilledMoment:
+    def _drill_restore_point(self, request: DrillRestorePoint, plain: Path) -> PointInTimeDrillResult:
         """Test a point-in-time restore by applying the change log to `plain` in place.
 
         Problems in the change log are reported in the result. Other errors propagate.
         """
-        restore_point = request.moment
+        restore_point = request.restore_point
         revision = restore_point.revision or 0
         at = restore_point.at
         try:
-            built = put_behind(restore_point, plain, ports=self.ports)
+            built = apply_changes(restore_point, plain, dependencies=self.dependencies)
             revision = built.revision
             at = built.at
-            checks = self._try_moment(plain)
+            checks = self._check_restore_point(plain)
             next_snapshot_check = None
-            if verdict(checks) is ProofResult.PASSED:
-                next_snapshot_check = _compare_with_next(request, built, plain, self.ports)
-        except UNUSABLE as error:
-            return DrilledMoment(revision=revision, at=at, result=ProofResult.FAILED, detail=error.message)
+            if combine_drill_checks(checks) is VerificationResult.PASSED:
+                next_snapshot_check = _compare_with_next(request, built, plain, self.dependencies)
+        except UNUSABLE_SEGMENT_ERRORS as error:
+            return PointInTimeDrillResult(
+                revision=revision, at=at, result=VerificationResult.FAILED, detail=error.message
+            )
         if next_snapshot_check is not None:
             checks.append(next_snapshot_check)
         problems = "; ".join(check.detail for check in checks if check.passed is not True)
         details = [check.detail for check in checks if check.name in ("hash", "next snapshot")]
-        return DrilledMoment(
+        return PointInTimeDrillResult(
             revision=revision,
             at=at,
             changes=built.changes,
-            result=verdict(checks),
+            result=combine_drill_checks(checks),
             detail=problems or ", ".join(details),
-            compared_with=str(request.following.id)
-            if request.following is not None and next_snapshot_check is not None
+            compared_with=str(request.next_snapshot.id)
+            if request.next_snapshot is not None and next_snapshot_check is not None
             else None,
         )
 
-    def _try_moment(self, plain: Path) -> list[DrillCheck]:
+    def _check_restore_point(self, plain: Path) -> list[DrillCheck]:
         """Restore and check the database of a restore point, without affecting the snapshot's own result."""
         trial = replace(self, phases=[], checks=[])
         data_dir = plain.with_name("moment.etcd")
         status = boltdb.examine(
-            plain, with_hash_kv=True, scratch=plain.parent, stop=self.ports.context.raise_if_cancelled
+            plain, with_hash_kv=True, scratch=plain.parent, stop=self.dependencies.context.raise_if_cancelled
         ).status
         if status is None:
             return [DrillCheck("intact", "cannot read the database after applying the change log", passed=False)]
         try:
             trial.restore(plain, data_dir)
             trial.start_and_compare(plain, data_dir, status)
-        except _Refuted as failure:
+        except _DrillCheckFailed as failure:
             return [*trial.checks, failure.check]
         finally:
             shutil.rmtree(data_dir, ignore_errors=True)
@@ -368,11 +379,11 @@ class _Drill:
             restored_with=self.restored_with,
             started_with=self.started_with,
             keys_compared=self.keys_compared,
-        ).replace(moment=self.drilled_moment)
-        verification = Proof(
-            level=ProofLevel.RESTORABLE,
-            result=verdict(self.checks),
-            at=self.ports.context.clock.now(),
+        ).replace(moment=self.restore_point_result)
+        verification = Verification(
+            level=VerificationLevel.RESTORABLE,
+            result=combine_drill_checks(self.checks),
+            at=self.dependencies.context.clock.now(),
             made_from=self._origin,
             detail=detail,
             tool_version=__version__,
@@ -383,49 +394,49 @@ class _Drill:
             expects=self.expects if self.expects != self.snapshot.manifest.expects else None,
         )
         return DrillOutcome(
-            snapshot=self.snapshot.with_records(proofs=(*self.snapshot.proofs, verification)),
-            proof=verification,
+            snapshot=self.snapshot.with_records(verifications=(*self.snapshot.verifications, verification)),
+            verification=verification,
             record=drill,
             checks=tuple(self.checks),
             duration_seconds=seconds,
             key_files=self.key_files,
         )
 
-    def _report(self, outcome: DrillOutcome) -> None:
-        self.ports.archive.emit(
+    def _log_outcome(self, outcome: DrillOutcome) -> None:
+        self.dependencies.archive.emit(
             "drill.finished",
             level="info" if outcome.is_restorable else "error",
             snapshot_id=str(self.snapshot.id),
-            result=outcome.proof.result.value,
+            result=outcome.verification.result.value,
             rto_seconds=outcome.record.rto_seconds,
             keys=self.keys_compared,
-            reason=None if outcome.is_restorable else outcome.proof.detail,
-            moment=self.drilled_moment.result.value if self.drilled_moment is not None else None,
+            reason=None if outcome.is_restorable else outcome.verification.detail,
+            moment=self.restore_point_result.result.value if self.restore_point_result is not None else None,
             duration_seconds=round(outcome.duration_seconds, 3),
             **{f"{name}_seconds": seconds for name, seconds in outcome.record.phases.items()},
         )
 
 
 def _compare_with_next(
-    request: MomentToDrill, built: BuiltMoment, plain: Path, dependencies: ApplyChangesDependencies
+    request: DrillRestorePoint, built: RestorePointFile, plain: Path, dependencies: ApplyChangesDependencies
 ) -> DrillCheck | None:
     """Apply the remaining changes up to the next snapshot, and compare the hashes.
 
     Returns None if the next snapshot does not exist, is too far ahead or has no comparable hash.
     """
-    following = request.following
-    next_point = request.way_on
+    following = request.next_snapshot
+    next_point = request.replay_to_next
     expected = following.manifest.database.hash_kv if following is not None else None
     if following is None or next_point is None or expected is None:
         return None
     remaining = tuple(segment for segment in next_point.segments if segment.name.last > built.revision)
-    if sum(segment.size_bytes for segment in remaining) > _CHEAP_BYTES:
+    if sum(segment.size_bytes for segment in remaining) > _MAX_CATCH_UP_BYTES:
         return None
     if remaining:
-        end = Moment(
+        end = RestorePoint(
             _as_snapshot(next_point.snapshot, built.revision, built.at), remaining, next_point.at, next_point.revision
         )
-        put_behind(end, plain, ports=dependencies)
+        apply_changes(end, plain, dependencies=dependencies)
     try:
         actual = boltdb.hash_kv(
             plain,

@@ -15,14 +15,14 @@ from pathlib import Path
 from typing import TypeVar
 
 from etcd_dr import boltdb
-from etcd_dr.domain.auth_users import KnownUsers, LoginResult, StoredUser, known_users, read_user
-from etcd_dr.domain.cluster_content import MOST_RECORDS, ClusterContent
+from etcd_dr.domain.auth_users import KnownUsers, LoginResult, StoredUser, parse_stored_user, summarize_users
+from etcd_dr.domain.cluster_fingerprint import MAX_SAMPLE_RECORDS, ClusterFingerprint
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.left_behind import KubernetesLeft
 from etcd_dr.domain.nodes.expectations import Expectations
-from etcd_dr.domain.object_keys import SYSTEM_NAMESPACE, is_event
-from etcd_dr.domain.objects.stale import WORDS, find_left
+from etcd_dr.domain.object_keys import KUBE_SYSTEM_SUFFIX, is_event
+from etcd_dr.domain.objects.stale import STALE_OBJECT_KEY_PARTS, find_stale_objects
 from etcd_dr.domain.objects.stored import read_object
+from etcd_dr.domain.stale_state import StaleKubernetesState
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError
 from etcd_dr.ports.context import Context
 from etcd_dr.ports.etcd import EtcdLogin
@@ -40,17 +40,17 @@ def find_expectations(
     error that propagates.
     """
     uids: set[str] = set()
-    inventory, events = _unless_it_fails(lambda: _left(plain, uids, context), context) or (None, None)
+    inventory, events = _try_or_log(lambda: _scan_objects(plain, uids, context), context) or (None, None)
     expectations = Expectations(
-        users=_unless_it_fails(lambda: _try_login(plain, login), context),
+        users=_try_or_log(lambda: _try_login(plain, login), context),
         left=inventory,
         events=events,
-        content=_unless_it_fails(lambda: _content(plain, uids, cluster), context),
+        content=_try_or_log(lambda: _content(plain, uids, cluster), context),
     )
-    return expectations if known is None else known.with_news(expectations)
+    return expectations if known is None else known.merged_with(expectations)
 
 
-def _unless_it_fails(inspect: Callable[[], T], context: Context) -> T | None:
+def _try_or_log(inspect: Callable[[], T], context: Context) -> T | None:
     try:
         return inspect()
     except Cancelled:
@@ -61,7 +61,7 @@ def _unless_it_fails(inspect: Callable[[], T], context: Context) -> T | None:
         return None
 
 
-def _left(plain: Path, uids: set[str], context: Context) -> tuple[KubernetesLeft | None, int]:
+def _scan_objects(plain: Path, uids: set[str], context: Context) -> tuple[StaleKubernetesState | None, int]:
     """Return an inventory of objects that may be stale after a restore, and the number of Kubernetes Events.
 
     The UID of each `kube-system` namespace is added to `uids`, which avoids a second pass over the database.
@@ -70,34 +70,34 @@ def _left(plain: Path, uids: set[str], context: Context) -> tuple[KubernetesLeft
 
     def inventory_records() -> Iterator[tuple[bytes, memoryview]]:
         nonlocal events
-        words = (*WORDS, _EVENTS, SYSTEM_NAMESPACE)
+        words = (*STALE_OBJECT_KEY_PARTS, _EVENTS, KUBE_SYSTEM_SUFFIX)
         for key, record in boltdb.records_with(plain, words, scratch=plain.parent, stop=context.raise_if_cancelled):
             if is_event(key):
                 events += 1
-            elif any(word in key for word in WORDS):
+            elif any(word in key for word in STALE_OBJECT_KEY_PARTS):
                 yield key, record
-            elif key.endswith(SYSTEM_NAMESPACE):
+            elif key.endswith(KUBE_SYSTEM_SUFFIX):
                 system = read_object(key, KeyVersion.parse(record).value or b"")
-                uids.add(system.uid if system is not None and system.own_kind == "Namespace" else "")
+                uids.add(system.uid if system is not None and system.builtin_kind == "Namespace" else "")
 
     leases = frozenset(int.from_bytes(key) for key, _ in boltdb.iter_records(plain, b"lease"))
-    inventory = find_left(inventory_records(), leases)
-    return inventory if inventory != KubernetesLeft() else None, events
+    inventory = find_stale_objects(inventory_records(), leases)
+    return inventory if inventory != StaleKubernetesState() else None, events
 
 
-def _content(plain: Path, uids: set[str], cluster: str) -> ClusterContent:
+def _content(plain: Path, uids: set[str], cluster: str) -> ClusterFingerprint:
     records = {}
     if not uids - {""}:
         with boltdb.open_versions(plain, in_place=False) as versions:
-            records = versions.some_records(MOST_RECORDS)
-    return ClusterContent.of(uids, records, cluster=cluster)
+            records = versions.sample_records(MAX_SAMPLE_RECORDS)
+    return ClusterFingerprint.of(uids, records, cluster=cluster)
 
 
 def read_users(plain: Path) -> tuple[StoredUser, ...] | None:
     """Return the etcd users in an intact database, or None if authentication is disabled."""
     if (b"authEnabled", b"\x01") not in boltdb.iter_records(plain, b"auth"):
         return None
-    return tuple(read_user(value, offset) for _, value, offset in boltdb.placed_records(plain, b"authUsers"))
+    return tuple(parse_stored_user(value, offset) for _, value, offset in boltdb.placed_records(plain, b"authUsers"))
 
 
 def _try_login(plain: Path, login: EtcdLogin | None) -> KnownUsers | None:
@@ -111,18 +111,18 @@ def _try_login(plain: Path, login: EtcdLogin | None) -> KnownUsers | None:
         return None
     if login is not None and login.in_use.user:
         with suppress(ConfigError):
-            return known_users(users, login=login.in_use.user, result=judge_login(users, login))
-    return known_users(users)
+            return summarize_users(users, login=login.in_use.user, result=evaluate_login(users, login))
+    return summarize_users(users)
 
 
-def judge_login(users: tuple[StoredUser, ...], login: EtcdLogin) -> LoginResult:
+def evaluate_login(users: tuple[StoredUser, ...], login: EtcdLogin) -> LoginResult:
     """Test the configured login against `users`. Raises ConfigError if the password cannot be read."""
     user = find_user(users, login.in_use.user)
     if user is None:
         return LoginResult.NO_USER
-    if not user.password:
+    if not user.password_hash:
         return LoginResult.NO_PASSWORD
-    return LoginResult.FITS if login.fits(user.password) else LoginResult.CHANGED
+    return LoginResult.FITS if login.matches_hash(user.password_hash) else LoginResult.CHANGED
 
 
 def find_user(users: tuple[StoredUser, ...], name: str) -> StoredUser | None:

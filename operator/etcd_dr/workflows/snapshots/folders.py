@@ -20,20 +20,20 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import NamedTuple
 
-from etcd_dr.domain.clock_skew import believed
+from etcd_dr.domain.clock_skew import correct_for_clock_skew
 from etcd_dr.domain.layout import (
+    ATTESTATION_NAME,
     DATA_NAME,
     MANIFEST_NAME,
     PIN_NAME,
-    PROOFS_FOLDER,
-    VOUCHED_NAME,
+    VERIFICATIONS_FOLDER,
     SnapshotId,
 )
-from etcd_dr.domain.snapshots.catalogue import UncommittedEntry, UnreadableEntry
+from etcd_dr.domain.snapshots.catalog import UncommittedEntry, UnreadableEntry
 from etcd_dr.domain.snapshots.manifest import Manifest
 from etcd_dr.domain.snapshots.pin import Pin
-from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofName, ProofResult
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
+from etcd_dr.domain.snapshots.verification import Verification, VerificationLevel, VerificationName, VerificationResult
 from etcd_dr.errors import (
     ManifestInvalid,
     ManifestVersionUnknown,
@@ -41,10 +41,10 @@ from etcd_dr.errors import (
     StoreError,
 )
 from etcd_dr.ports.object_store import StoreEntry
-from etcd_dr.workflows.archive import Archive, Attested, ReadRecord, RecordReader
+from etcd_dr.workflows.archive import Archive, LoadedRecord, RecordReader, TrustedAttestation
 
-_NOT_READABLE = (ManifestInvalid, StoreError)
-_SIZE_AND_TIME = struct.Struct(">xqd").pack
+_READ_ERRORS = (ManifestInvalid, StoreError)
+_pack_size_and_time = struct.Struct(">xqd").pack
 
 
 @dataclass(slots=True)
@@ -53,7 +53,7 @@ class SnapshotFolder:
 
     name: str
     snapshot_id: SnapshotId
-    begin: int
+    prefix_length: int
     objects: list[StoreEntry] = field(default_factory=list)
     manifest: StoreEntry | None = None
     _digest: str = ""
@@ -62,21 +62,23 @@ class SnapshotFolder:
     def digest(self) -> str:
         """A hash of the objects' names, sizes and modification times that is independent of the store's location."""
         if not self._digest:
-            start = self.begin - len(self.name) - 1
-            encoded = [key[start:].encode() + _SIZE_AND_TIME(size, at.timestamp()) for key, size, at, _ in self.objects]
+            start = self.prefix_length - len(self.name) - 1
+            encoded = [
+                key[start:].encode() + _pack_size_and_time(size, at.timestamp()) for key, size, at, _ in self.objects
+            ]
             self._digest = hashlib.blake2b(b"".join(sorted(encoded)), digest_size=12).hexdigest()
         return self._digest
 
     def find(self, name: str) -> StoreEntry | None:
-        return next((entry for entry in self.objects if entry.key[self.begin :] == name), None)
+        return next((entry for entry in self.objects if entry.key[self.prefix_length :] == name), None)
 
     @property
-    def proofs(self) -> Iterator[tuple[ProofName, StoreEntry]]:
+    def verifications(self) -> Iterator[tuple[VerificationName, StoreEntry]]:
         """The folder's verification objects with their parsed names. Objects with invalid names are skipped."""
         for stored in self.objects:
-            if stored.key.startswith(PROOFS_FOLDER, self.begin):
+            if stored.key.startswith(VERIFICATIONS_FOLDER, self.prefix_length):
                 with suppress(ValueError):
-                    yield ProofName.parse(stored.key[self.begin + len(PROOFS_FOLDER) :]), stored
+                    yield VerificationName.parse(stored.key[self.prefix_length + len(VERIFICATIONS_FOLDER) :]), stored
 
 
 def list_folders(archive: Archive) -> tuple[list[SnapshotFolder], list[UnreadableEntry]]:
@@ -92,7 +94,7 @@ def list_folders(archive: Archive) -> tuple[list[SnapshotFolder], list[Unreadabl
             snapshot_id = parse_folder_name(name) if slash else None
             if snapshot_id is None:
                 reason = "the name is not a valid snapshot ID"
-                invalid[name] = UnreadableEntry(_shown(name), ManifestInvalid.code, reason)
+                invalid[name] = UnreadableEntry(_escape_name(name), ManifestInvalid.code, reason)
                 continue
             folder = folders[name] = SnapshotFolder(name, snapshot_id, len(prefix) + len(name) + 1)
         folder.objects.append(stored)
@@ -103,10 +105,10 @@ def list_folders(archive: Archive) -> tuple[list[SnapshotFolder], list[Unreadabl
 
 def list_uncommitted(archive: Archive) -> tuple[UncommittedEntry, ...]:
     """Return the snapshot folders that have no manifest, without reading any objects."""
-    return uncommitted(list_folders(archive)[0])
+    return uncommitted_entries(list_folders(archive)[0])
 
 
-def uncommitted(folders: list[SnapshotFolder]) -> tuple[UncommittedEntry, ...]:
+def uncommitted_entries(folders: list[SnapshotFolder]) -> tuple[UncommittedEntry, ...]:
     """Return a summary of each folder that has no manifest."""
     return tuple(
         UncommittedEntry(
@@ -128,7 +130,7 @@ def parse_folder_name(name: str) -> SnapshotId | None:
         return None
 
 
-def _shown(name: str) -> str:
+def _escape_name(name: str) -> str:
     """Truncate and escape an untrusted name so that it is safe to print."""
     return name[:100].encode("unicode_escape").decode("ascii")
 
@@ -145,21 +147,21 @@ class FolderEntry(NamedTuple):
 
     snapshot: Snapshot | None = None
     unreadable: tuple[UnreadableEntry, ...] = ()
-    refused: StoreError | None = None
-    is_unsure: bool = False
-    manifest: ReadRecord[Manifest] | None = None
-    attested: Attested | None = None
-    unsigned_proofs: frozenset[int] = frozenset()
+    store_error: StoreError | None = None
+    is_manifest_unknown: bool = False
+    manifest: LoadedRecord[Manifest] | None = None
+    attestation: TrustedAttestation | None = None
+    unsigned_verification_ids: frozenset[int] = frozenset()
     digest: str = ""
-    has_missing_proof: bool = False
+    has_missing_verification: bool = False
 
 
 @dataclass(slots=True)
-class _Proofs:
+class _FolderVerifications:
     """The verification results that determine the state of one snapshot."""
 
-    read: list[Proof] = field(default_factory=list)
-    unsigned: list[Proof] = field(default_factory=list)
+    results: list[Verification] = field(default_factory=list)
+    unsigned: list[Verification] = field(default_factory=list)
     """The subset of `results` that has no trusted signature."""
     unreadable: list[UnreadableEntry] = field(default_factory=list)
     has_missing: bool = False
@@ -170,43 +172,47 @@ class FolderReader:
     """A thread-safe reader for the records in snapshot folders."""
 
     records: RecordReader
-    with_proofs: bool
+    with_verifications: bool
     now: datetime
 
     def read(self, folder: SnapshotFolder) -> FolderEntry:
         if folder.manifest is None:
             raise AssertionError("the folder must have a manifest")
         try:
-            attestation = self.records.attested(folder.find(VOUCHED_NAME))
-            loaded = self._manifest(folder, folder.manifest)
+            attestation = self.records.read_attestation(folder.find(ATTESTATION_NAME))
+            loaded = self._read_manifest(folder, folder.manifest)
         except ObjectMissing:
             return FolderEntry()
-        except _NOT_READABLE as error:
+        except _READ_ERRORS as error:
             return FolderEntry(
                 unreadable=(UnreadableEntry(folder.name, error.code, error.message),),
-                refused=error if isinstance(error, StoreError) else None,
-                is_unsure=isinstance(error, StoreError | ManifestVersionUnknown),
+                store_error=error if isinstance(error, StoreError) else None,
+                is_manifest_unknown=isinstance(error, StoreError | ManifestVersionUnknown),
             )
         manifest = loaded.record
-        verifications = self._deciding_proofs(folder, manifest, attestation) if self.with_proofs else _Proofs()
+        verifications = (
+            self._read_current_verifications(folder, manifest, attestation)
+            if self.with_verifications
+            else _FolderVerifications()
+        )
         snapshot = Snapshot.of(
             manifest,
-            tuple(sorted(verifications.read, key=lambda verification: verification.at)),
-            self._pin(folder),
+            tuple(sorted(verifications.results, key=lambda verification: verification.at)),
+            self._read_pin(folder),
             self._data_state(folder, manifest),
-            manifest.finished_at - self._believed(manifest.finished_at, folder.manifest),
+            manifest.finished_at - self._corrected_time(manifest.finished_at, folder.manifest),
         )
         return FolderEntry(
             snapshot,
             tuple(verifications.unreadable),
             manifest=loaded,
-            attested=attestation,
-            unsigned_proofs=frozenset(map(id, verifications.unsigned)),
-            has_missing_proof=verifications.has_missing,
+            attestation=attestation,
+            unsigned_verification_ids=frozenset(map(id, verifications.unsigned)),
+            has_missing_verification=verifications.has_missing,
         )
 
-    def _believed(self, recorded: datetime, stored: StoreEntry) -> datetime:
-        return believed(recorded, stored_at=stored.modified_at, now=self.now)
+    def _corrected_time(self, recorded: datetime, stored: StoreEntry) -> datetime:
+        return correct_for_clock_skew(recorded, stored_at=stored.modified_at, now=self.now)
 
     def _data_state(self, folder: SnapshotFolder, manifest: Manifest) -> DataPresence:
         if (data := folder.find(DATA_NAME)) is not None:
@@ -221,96 +227,98 @@ class FolderReader:
             return DataPresence.PRESENT
         return DataPresence.PRESENT  # The data and the manifest were written between two pages of the listing.
 
-    def _manifest(self, folder: SnapshotFolder, stored: StoreEntry) -> ReadRecord[Manifest]:
+    def _read_manifest(self, folder: SnapshotFolder, stored: StoreEntry) -> LoadedRecord[Manifest]:
         loaded = self.records.read(stored, Manifest)
         manifest = loaded.record
         if manifest.id != folder.name or manifest.cluster != self.records.archive.cluster:
             raise ManifestInvalid(
-                f"the manifest belongs to another snapshot, {_shown(manifest.cluster)}/{_shown(manifest.id)}",
+                f"the manifest belongs to another snapshot, {_escape_name(manifest.cluster)}/{_escape_name(manifest.id)}",
                 subject=self._url(stored),
                 next_step="The manifest was copied or edited. Compare it with the snapshot data in the same folder "
                 "before you use either.",
             )
         return loaded
 
-    def _deciding_proofs(self, folder: SnapshotFolder, manifest: Manifest, attestation: Attested | None) -> _Proofs:
-        by_level: defaultdict[ProofLevel, list[tuple[ProofName, StoreEntry]]] = defaultdict(list)
-        for name, stored in folder.proofs:
+    def _read_current_verifications(
+        self, folder: SnapshotFolder, manifest: Manifest, attestation: TrustedAttestation | None
+    ) -> _FolderVerifications:
+        by_level: defaultdict[VerificationLevel, list[tuple[VerificationName, StoreEntry]]] = defaultdict(list)
+        for name, stored in folder.verifications:
             by_level[name.level].append((name, stored))
-        verifications = _Proofs()
+        verifications = _FolderVerifications()
         for level, entries in by_level.items():
             decided_at = None
-            dated = [(self._believed(name.at, stored), name, stored) for name, stored in entries]
+            dated = [(self._corrected_time(name.at, stored), name, stored) for name, stored in entries]
             for at, name, stored in sorted(dated, key=lambda entry: (entry[0], entry[1].token), reverse=True):
                 if decided_at is not None and at < decided_at:
                     break  # Names have one-second resolution, so all results from the same second are read.
                 try:
-                    verification = _known_proof(manifest, name)
+                    verification = _embedded_verification(manifest, name)
                     is_signed = True
                     if verification is None:
-                        verification, is_signed = self._proof(stored, level, manifest, attestation)
+                        verification, is_signed = self._read_verification(stored, level, manifest, attestation)
                 except ObjectMissing:
                     verifications.has_missing = True
                     continue
-                except _NOT_READABLE as error:
-                    path = f"{folder.snapshot_id}/{PROOFS_FOLDER}{name}"
+                except _READ_ERRORS as error:
+                    path = f"{folder.snapshot_id}/{VERIFICATIONS_FOLDER}{name}"
                     verifications.unreadable.append(UnreadableEntry(path, error.code, error.message))
                     continue
                 if at != name.at:
                     verification = verification.replace(at=at)
-                verifications.read.append(verification)
+                verifications.results.append(verification)
                 if not is_signed:
                     verifications.unsigned.append(verification)
-                if verification.result is ProofResult.FAILED or (is_signed and verification.passed):
+                if verification.result is VerificationResult.FAILED or (is_signed and verification.passed):
                     decided_at = at
         return verifications
 
-    def _proof(
-        self, stored: StoreEntry, level: ProofLevel, manifest: Manifest, attestation: Attested | None
-    ) -> tuple[Proof, bool]:
+    def _read_verification(
+        self, stored: StoreEntry, level: VerificationLevel, manifest: Manifest, attestation: TrustedAttestation | None
+    ) -> tuple[Verification, bool]:
         """Return a verification result and whether it is trusted.
 
         The result needs an acceptable signature. If it passed, it must also match the digests in the manifest.
         """
-        loaded = self.records.read(stored, Proof)
+        loaded = self.records.read(stored, Verification)
         verification = loaded.record
         if verification.level is not level:
             raise ManifestInvalid(
                 f"verification level mismatch: the record has {verification.level}, but its file name has {level}",
                 subject=self._url(stored),
             )
-        signature = loaded.vouching if attestation is None else attestation.vouching_of(loaded)
-        if signature.is_enough:
-            return verification, not verification.passed or verification.is_about(manifest)
+        signature = loaded.signature if attestation is None else attestation.signature_for(loaded)
+        if signature.is_acceptable:
+            return verification, not verification.passed or verification.matches(manifest)
         return verification.replace(expects=None), False  # Discard the untrusted description of the environment.
 
-    def _pin(self, folder: SnapshotFolder) -> Pin | None:
+    def _read_pin(self, folder: SnapshotFolder) -> Pin | None:
         if (stored := folder.find(PIN_NAME)) is None:
             return None
         try:
             loaded = self.records.read(stored, Pin, can_change=True)
         except ObjectMissing:
             return None
-        except _NOT_READABLE as error:
+        except _READ_ERRORS as error:
             return Pin(at=stored.modified_at, by="unknown", reason=f"cannot read the pin: {error.message}")
         pin = loaded.record
         if pin.fall is None:
             return pin
-        if not loaded.vouching.is_enough:  # An untrusted pin protects the snapshot but must not trigger an alert.
+        if not loaded.signature.is_acceptable:  # An untrusted pin protects the snapshot but must not trigger an alert.
             return pin.replace(fall=None)
-        at = self._believed(pin.fall.at, stored)
+        at = self._corrected_time(pin.fall.at, stored)
         return pin if at == pin.fall.at else pin.replace(fall=pin.fall.replace(at=at))
 
     def _url(self, stored: StoreEntry) -> str:
         return self.records.archive.store.url(stored.key)
 
 
-def _known_proof(manifest: Manifest, name: ProofName) -> Proof | None:
+def _embedded_verification(manifest: Manifest, name: VerificationName) -> Verification | None:
     """Return the manifest's embedded copy of a verification result, if any. Using the copy saves a request."""
     embedded = manifest.proofs_at_commit.get(str(name))
     if embedded is None:
         return None
     with suppress(ValueError):
-        verification = Proof.model_validate(embedded)
+        verification = Verification.model_validate(embedded)
         return verification if verification.level is name.level else None
     return None

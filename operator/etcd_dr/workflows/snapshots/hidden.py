@@ -15,20 +15,20 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from etcd_dr.domain.layout import COMPANIONS_NAME, DATA_NAME, MANIFEST_NAME, SnapshotId
-from etcd_dr.domain.signatures import Standing
-from etcd_dr.domain.snapshots.catalogue import Catalogue, RemovedSnapshot
+from etcd_dr.domain.signatures import SignatureStatus
+from etcd_dr.domain.snapshots.catalog import Catalog, RemovedSnapshot
 from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenObject, HiddenSnapshot
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES
 from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.ports.object_store import BucketStore
-from etcd_dr.workflows.archive import Archive, ParallelReader, ReadRecord
+from etcd_dr.workflows.archive import Archive, LoadedRecord, ParallelReader
 from etcd_dr.workflows.snapshots.folders import SnapshotFolder, parse_folder_name
 
 _FOLDERS_PER_PAGE = 100
 """A page has 1,000 versions, and a deleted snapshot has about five objects and five delete markers."""
 
 
-def with_hidden_snapshots(archive: Archive, catalogue: Catalogue, folders: Sequence[SnapshotFolder]) -> Catalogue:
+def with_hidden_snapshots(archive: Archive, catalog: Catalog, folders: Sequence[SnapshotFolder]) -> Catalog:
     """Return a copy of the catalog that includes the hidden snapshots, or the failure that prevented the search.
 
     `folders` is the listing that the catalog was read from. Store errors are not raised, because the listed snapshots
@@ -36,15 +36,15 @@ def with_hidden_snapshots(archive: Archive, catalogue: Catalogue, folders: Seque
     """
     bucket = archive.store
     if not isinstance(bucket, BucketStore):
-        return catalogue
+        return catalog
     is_versioned = None
     try:
         is_versioned = bucket.is_versioned()
         if is_versioned is False:
-            return catalogue
-        return replace(catalogue, hidden=_find_hidden(archive, bucket, catalogue, folders))
+            return catalog
+        return replace(catalog, hidden=_find_hidden(archive, bucket, catalog, folders))
     except StoreError as error:
-        return replace(catalogue, hidden_check_failure=_describe_failure(error, is_versioned=is_versioned))
+        return replace(catalog, hidden_check_failure=_describe_failure(error, is_versioned=is_versioned))
 
 
 def check_version_listing(archive: Archive) -> HiddenCheckFailure | None:
@@ -71,18 +71,18 @@ def has_hidden_manifest(archive: Archive, snapshot_id: SnapshotId) -> bool:
         is_hidden = any(bucket.list_hidden(archive.layout.manifest(snapshot_id)))
     except StoreDenied:
         return False
-    return is_hidden and archive.size_of(archive.layout.removed_line(snapshot_id)) is None
+    return is_hidden and archive.size_of(archive.layout.removal_record(snapshot_id)) is None
 
 
 def _find_hidden(
-    archive: Archive, bucket: BucketStore, catalogue: Catalogue, folders: Sequence[SnapshotFolder]
+    archive: Archive, bucket: BucketStore, catalog: Catalog, folders: Sequence[SnapshotFolder]
 ) -> tuple[HiddenSnapshot, ...]:
     layout = archive.layout
     names = {name for name in bucket.list_versioned_folders(layout.snapshots) if parse_folder_name(name)}
-    incomplete = names - _complete_folders(catalogue, folders)
+    incomplete = names - _complete_folders(catalog, folders)
     if not incomplete:
         return ()
-    candidates = sorted(incomplete - _removed_by_etcd_dr(archive, bucket, catalogue, incomplete))
+    candidates = sorted(incomplete - _removed_by_etcd_dr(archive, bucket, catalog, incomplete))
 
     prefixes = [f"{layout.snapshots}{name}/" for name in candidates]
     if len(prefixes) > len(names) // _FOLDERS_PER_PAGE + 1:
@@ -98,9 +98,9 @@ def _find_hidden(
     return tuple(snapshot for snapshot in snapshots if snapshot is not None)
 
 
-def _complete_folders(catalogue: Catalogue, folders: Iterable[SnapshotFolder]) -> set[str]:
+def _complete_folders(catalog: Catalog, folders: Iterable[SnapshotFolder]) -> set[str]:
     with_companions = {
-        snapshot.summary.id for snapshot in catalogue.everything if snapshot.summary.companions_bytes is not None
+        snapshot.summary.id for snapshot in catalog.all_snapshots if snapshot.summary.companions_bytes is not None
     }
     complete = set()
     for folder in folders:
@@ -121,40 +121,42 @@ def _hidden_snapshot(
     return HiddenSnapshot(name, SnapshotId.parse(name).taken_at, min(times)) if times else None
 
 
-def _removed_by_etcd_dr(archive: Archive, bucket: BucketStore, catalogue: Catalogue, names: set[str]) -> set[str]:
+def _removed_by_etcd_dr(archive: Archive, bucket: BucketStore, catalog: Catalog, names: set[str]) -> set[str]:
     """Return the snapshot IDs in `names` that have a removal record, including records hidden by a recursive delete.
 
     If trusted signers are configured, an unsigned record must not conceal a loss. To save requests, the signature is
     checked only for snapshots that have vanished or that are newer than every listed snapshot.
     """
     layout = archive.layout
-    keys = {name: layout.removed_line(SnapshotId.parse(name)) for name in names}
+    keys = {name: layout.removal_record(SnapshotId.parse(name)) for name in names}
     listed_keys = {entry.key for entry in archive.store.list(layout.removed)}
     hidden_records: dict[str, HiddenObject] = {}
     if not listed_keys.issuperset(keys.values()):
         hidden_records = {hidden.key: hidden for hidden in bucket.list_hidden(layout.removed)}
     removed = {name for name, key in keys.items() if key in listed_keys or key in hidden_records}
-    if not archive.store.signatures.are_asked_for:
+    if not archive.store.signatures.are_required:
         return removed
 
     def is_signed(name: str) -> bool:
         key = keys[name]
         try:
             if key in hidden_records:
-                body = reader.ask(key, lambda: bucket.get_hidden(hidden_records[key], limit_bytes=MAX_MANIFEST_BYTES))
+                body = reader.request(
+                    key, lambda: bucket.get_hidden(hidden_records[key], limit_bytes=MAX_MANIFEST_BYTES)
+                )
             else:
-                body = reader.ask(key, lambda: archive.store.get(key, limit_bytes=MAX_MANIFEST_BYTES))
+                body = reader.request(key, lambda: archive.store.get(key, limit_bytes=MAX_MANIFEST_BYTES))
         except StoreUnreachable:
             raise
         except StoreError:
             return False
-        return ReadRecord(archive, RemovedSnapshot, key, body).vouching.standing is Standing.SIGNED
+        return LoadedRecord(archive, RemovedSnapshot, key, body).signature.status is SignatureStatus.SIGNED
 
     reader = ParallelReader(archive.store)
-    newest_id = catalogue.newest.summary.id if catalogue.newest is not None else ""
-    vanished = {snapshot.snapshot_id for snapshot in catalogue.vanished}
+    newest_id = catalog.newest.summary.id if catalog.newest is not None else ""
+    vanished = {snapshot.snapshot_id for snapshot in catalog.vanished}
     names_to_check = sorted(name for name in removed - archive.cache.removed if name > newest_id or name in vanished)
-    for name, has_signature in zip(names_to_check, reader.each(is_signed, names_to_check), strict=True):
+    for name, has_signature in zip(names_to_check, reader.read_all(is_signed, names_to_check), strict=True):
         if not has_signature:
             removed.remove(name)
     return removed

@@ -12,21 +12,21 @@ from etcd_dr import boltdb
 from etcd_dr.domain.database import KeyVersion
 from etcd_dr.domain.objects.stored import read_object
 from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits
-from etcd_dr.domain.snapshots.key_files import SEALED, is_key_file, names_in_use
+from etcd_dr.domain.snapshots.key_files import ENCRYPTED_PREFIXES, is_key_file, key_files_in_use
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
 from etcd_dr.errors import Cancelled, ConfigError, EtcdDrError
 from etcd_dr.ports.codec import Decoder
 from etcd_dr.ports.context import Context
-from etcd_dr.ports.kubernetes import ReadKeys, ValueKeys
-from etcd_dr.ports.machine import CompanionSource, GatheredFiles
+from etcd_dr.ports.files import CompanionSource, GatheredFiles
+from etcd_dr.ports.kubernetes import ReadKeys, ValueDecryptor
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.companions import read_companions
 
-_VALUES_OF_EACH_KEY = 5
-_QUICK_LOOK = 5000
-_QUICK_LOOK_FOR_ANY = 10_000
+_SAMPLES_PER_KEY = 5
+_QUICK_SCAN_KEYS = 5000
+_MAX_QUICK_SCAN_KEYS = 10_000
 """The number of etcd keys after which a quick scan stops if it has found no encrypted value."""
-_STOP_EVERY = 1000
+_CANCEL_CHECK_INTERVAL = 1000
 _HEAD_BYTES = 256
 """Enough bytes to cover a record's header fields and the name of the value's encryption key."""
 
@@ -52,16 +52,16 @@ class KeyFiles:
     """A parser for EncryptionConfiguration files, and an optional local file that is not stored with the snapshots."""
 
     read: ReadKeys
-    named: CompanionSource | None = None
+    configured: CompanionSource | None = None
 
 
 @dataclass(frozen=True, slots=True)
-class _Sealed:
+class _EncryptedSample:
     """An encrypted etcd value. `encryption_key` contains the provider and the name of the key that decrypts it."""
 
     key: bytes
     value: bytes
-    needs: str
+    encryption_key: str
 
 
 def try_key_files(
@@ -77,12 +77,14 @@ def try_key_files(
     """
     try:
         configured = GatheredFiles()
-        if key_files.named is not None:
-            configured = key_files.named.gather(limits=CompanionLimits(), cancellation=context.cancellation)
-        in_use = names_in_use(files) | {file.name for file in configured.files}
+        if key_files.configured is not None:
+            configured = key_files.configured.gather(limits=CompanionLimits(), cancellation=context.cancellation)
+        in_use = key_files_in_use(files) | {file.name for file in configured.files}
         by_name = {file.name: file for file in (*files, *configured.files)}
         candidates = [file for file in by_name.values() if file.name in in_use or is_key_file(file)]
-        samples = _newest_sealed(plain, context, is_quick=is_quick) if candidates or configured.missing else ()
+        samples = (
+            _sample_encrypted_values(plain, context, is_quick=is_quick) if candidates or configured.missing else ()
+        )
         if not samples:
             return ()
         unreadable = (
@@ -96,7 +98,7 @@ def try_key_files(
             for file in configured.missing
         )
         return (
-            *(_tried(file, samples, key_files.read, is_in_use=file.name in in_use) for file in candidates),
+            *(_try_key_file(file, samples, key_files.read, is_in_use=file.name in in_use) for file in candidates),
             *unreadable,
         )
     except Cancelled:
@@ -107,35 +109,42 @@ def try_key_files(
         return ()
 
 
-def try_stored_key_files(plain: Path, manifest: Manifest, *, ports: KeyFileDependencies) -> tuple[KeyFileTrial, ...]:
+def try_stored_key_files(
+    plain: Path, manifest: Manifest, *, dependencies: KeyFileDependencies
+) -> tuple[KeyFileTrial, ...]:
     """Run `try_key_files` on a local copy of a stored snapshot.
 
     If the snapshot's companion files cannot be read, the results recorded in the manifest are returned instead.
     """
     files: Sequence[CompanionFile] = ()
-    if ports.key_files is None:
+    if dependencies.key_files is None:
         return manifest.key_files
     if manifest.companions is not None:
         try:
-            files = read_companions(ports.archive, manifest.snapshot_id, manifest.companions, decoder=ports.decoder)
+            files = read_companions(
+                dependencies.archive, manifest.snapshot_id, manifest.companions, decoder=dependencies.decoder
+            )
         except Cancelled:
             raise
         except EtcdDrError:  # `verify_snapshot` reports problems with the companion files
             return manifest.key_files
-    return try_key_files(plain, files, key_files=ports.key_files, context=ports.context) or manifest.key_files
+    return (
+        try_key_files(plain, files, key_files=dependencies.key_files, context=dependencies.context)
+        or manifest.key_files
+    )
 
 
-def _newest_sealed(plain: Path, context: Context, *, is_quick: bool) -> Sequence[_Sealed]:
+def _sample_encrypted_values(plain: Path, context: Context, *, is_quick: bool) -> Sequence[_EncryptedSample]:
     """Return the newest encrypted values for each combination of resource kind and encryption key."""
-    samples: list[_Sealed] = []
+    samples: list[_EncryptedSample] = []
     counts: Counter[tuple[bytes, str]] = Counter()
     sampled_prefixes: dict[bytes, tuple[bytes, ...]] = {}
     with boltdb.open_versions(plain, in_place=False) as versions:
         all_records = boltdb.living_records(plain, scratch=plain.parent, stop=context.raise_if_cancelled)
         for number, (key, record) in enumerate(versions.live() if is_quick else all_records):
-            if number % _STOP_EVERY == 0:
+            if number % _CANCEL_CHECK_INTERVAL == 0:
                 context.raise_if_cancelled()
-                if is_quick and number >= (_QUICK_LOOK if samples else _QUICK_LOOK_FOR_ANY):
+                if is_quick and number >= (_QUICK_SCAN_KEYS if samples else _MAX_QUICK_SCAN_KEYS):
                     break
             # Check only the start of the record, because parsing every value would dominate the run time.
             head = bytes(record[: len(key) + _HEAD_BYTES])
@@ -144,34 +153,36 @@ def _newest_sealed(plain: Path, context: Context, *, is_quick: bool) -> Sequence
             if start < 0 or head.startswith(sampled_prefixes.get(kind, ()), start):
                 continue
             value = KeyVersion.parse(record).value or b""
-            stored_object = read_object(key, value) if value.startswith(SEALED) else None
+            stored_object = read_object(key, value) if value.startswith(ENCRYPTED_PREFIXES) else None
             if stored_object is None:
                 continue
             counts[kind, stored_object.encrypted] += 1
-            if counts[kind, stored_object.encrypted] <= _VALUES_OF_EACH_KEY:
-                samples.append(_Sealed(key, value, stored_object.encrypted))
-            if counts[kind, stored_object.encrypted] == _VALUES_OF_EACH_KEY:
+            if counts[kind, stored_object.encrypted] <= _SAMPLES_PER_KEY:
+                samples.append(_EncryptedSample(key, value, stored_object.encrypted))
+            if counts[kind, stored_object.encrypted] == _SAMPLES_PER_KEY:
                 prefix = f"k8s:enc:{stored_object.encrypted.replace(' ', ':v1:', 1)}:".encode()
                 sampled_prefixes[kind] = (*sampled_prefixes.get(kind, ()), prefix)
     return samples
 
 
-def _tried(file: CompanionFile, samples: Sequence[_Sealed], read: ReadKeys, *, is_in_use: bool) -> KeyFileTrial:
+def _try_key_file(
+    file: CompanionFile, samples: Sequence[_EncryptedSample], read: ReadKeys, *, is_in_use: bool
+) -> KeyFileTrial:
     try:
         keys = read(file.body, file.name)
     except ConfigError as error:
         undecrypted = samples
         problem = error.message
     else:
-        undecrypted = [sample for sample in samples if keys.open(sample.key, sample.value) == sample.value]
-        problem = _problem(undecrypted, keys)
+        undecrypted = [sample for sample in samples if keys.decrypt(sample.key, sample.value) == sample.value]
+        problem = _describe_key_problem(undecrypted, keys)
     return KeyFileTrial(
         name=file.name, tried=len(samples), opened=len(samples) - len(undecrypted), problem=problem, is_in_use=is_in_use
     )
 
 
-def _problem(undecrypted: Sequence[_Sealed], keys: ValueKeys) -> str:
-    names = {sample.needs: keys.has_name_of(sample.value) for sample in undecrypted}
+def _describe_key_problem(undecrypted: Sequence[_EncryptedSample], keys: ValueDecryptor) -> str:
+    names = {sample.encryption_key: keys.has_key_for(sample.value) for sample in undecrypted}
     missing = [name for name, exists in names.items() if not exists]
     mismatched = [name for name, exists in names.items() if exists]
     problems = [f"missing key {', '.join(missing[:3])}"] if missing else []

@@ -8,18 +8,18 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from etcd_dr import boltdb
-from etcd_dr.domain.database import DatabaseStatus, HashKv, key_of
+from etcd_dr.domain.database import DatabaseStatus, HashKv, parse_record_key
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.snapshots.proof import DrillCheck
-from etcd_dr.domain.text import count, for_count
+from etcd_dr.domain.snapshots.verification import DrillCheck
+from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.errors import RevisionUnavailable
 from etcd_dr.ports.programs import RunningMember
-from etcd_dr.workflows.snapshots.database import _NEWEST, _place
+from etcd_dr.workflows.snapshots.database import CURRENT_REVISION, format_revisions
 
 _KEY_BUCKET = b"key"
 _TOMBSTONE_BYTES = 18  # revision.go: 8 bytes main, '_', 8 bytes sub, and 't' for a deletion
-_STOP_EVERY = 10_000
-_MOST_NAMED = 5
+_CANCEL_CHECK_RECORDS = 10_000
+_MAX_REPORTED_KEYS = 5
 
 
 @dataclass(frozen=True, slots=True)
@@ -43,26 +43,26 @@ class MemberComparison:
     deadline: float
     stop: Callable[[], object]
 
-    def carry_out(self, *, sample: int, chance: random.Random) -> tuple[list[DrillCheck], int]:
+    def run(self, *, sample: int, rng: random.Random) -> tuple[list[DrillCheck], int]:
         """Run all comparisons. Return their results and the number of sampled keys. Raises EtcdError."""
         revision = self.status.current_revision
-        checks = [self._with_manifest(), self._revision(), self._hash()]
+        checks = [self._check_manifest(), self._check_revision(), self._check_hash()]
         self.stop()
-        keys = _choose_keys(self.plain, count=sample, chance=chance, stop=self.stop)
+        keys = _sample_keys(self.plain, count=sample, rng=rng, stop=self.stop)
         member_values = self.running.admin.sample_keys(keys, revision=revision, deadline=self.deadline)
         different, has_marker = _compare_keys(self.plain, keys, member_values, stop=self.stop)
-        checks.append(self._key_count(has_marker=has_marker))
-        examples = ", ".join(repr(key)[:80] for key in different[:_MOST_NAMED])
-        detail = f"{count(len(keys), 'sampled key')} {for_count(len(keys), 'matches', 'match')}"
+        checks.append(self._check_key_count(has_marker=has_marker))
+        examples = ", ".join(repr(key)[:80] for key in different[:_MAX_REPORTED_KEYS])
+        detail = f"{format_count(len(keys), 'sampled key')} {singular_or_plural(len(keys), 'matches', 'match')}"
         if different:
             detail = (
-                f"{len(different)} of {count(len(keys), 'sampled key')} "
-                f"{for_count(len(different), 'differs', 'differ')}: {examples}"
+                f"{len(different)} of {format_count(len(keys), 'sampled key')} "
+                f"{singular_or_plural(len(different), 'differs', 'differ')}: {examples}"
             )
         checks.append(DrillCheck("sample", detail, passed=not different))
         return checks, len(keys)
 
-    def _with_manifest(self) -> DrillCheck:
+    def _check_manifest(self) -> DrillCheck:
         manifest = self.manifest.database
         status = self.status
         pairs = [
@@ -78,13 +78,13 @@ class MemberComparison:
         ]
         return DrillCheck("manifest", "; ".join(mismatches) or "the file matches its manifest", passed=not mismatches)
 
-    def _revision(self) -> DrillCheck:
+    def _check_revision(self) -> DrillCheck:
         actual = self.running.member.status(deadline=self.deadline).revision
         expected = self.status.current_revision
         detail = f"revision {actual}" if actual == expected else f"revision {actual}, but the snapshot has {expected}"
         return DrillCheck("revision", detail, passed=actual >= expected)
 
-    def _hash(self) -> DrillCheck:
+    def _check_hash(self) -> DrillCheck:
         try:
             live = self._live_hash()
             file_hash = boltdb.hash_kv(
@@ -93,9 +93,11 @@ class MemberComparison:
         except RevisionUnavailable as error:
             return DrillCheck("hash", f"cannot compare HashKV: {error.message}", passed=None)
         if live.hash == file_hash.hash:
-            return DrillCheck("hash", f"same HashKV {live.hash} at {_place(live)}", passed=True)
+            return DrillCheck("hash", f"same HashKV {live.hash} at {format_revisions(live)}", passed=True)
         return DrillCheck(
-            "hash", f"HashKV is {live.hash} at {_place(live)}, but the snapshot has {file_hash.hash}", passed=False
+            "hash",
+            f"HashKV is {live.hash} at {format_revisions(live)}, but the snapshot has {file_hash.hash}",
+            passed=False,
         )
 
     def _live_hash(self) -> HashKv:
@@ -104,9 +106,9 @@ class MemberComparison:
         except RevisionUnavailable as error:
             if error.context.get("reason") != "compacted":
                 raise
-        return self.running.member.hash_kv(revision=_NEWEST, deadline=self.deadline)
+        return self.running.member.hash_kv(revision=CURRENT_REVISION, deadline=self.deadline)
 
-    def _key_count(self, *, has_marker: bool) -> DrillCheck:
+    def _check_key_count(self, *, has_marker: bool) -> DrillCheck:
         """Compare the key counts of the member and the snapshot.
 
         `has_marker` is true if the file contains the empty record that a revision bump creates. The file's live key
@@ -117,28 +119,30 @@ class MemberComparison:
         if expected is not None and has_marker:
             expected -= 1
         detail = (
-            count(actual, "key") if actual == expected else f"{count(actual, 'key')}, but the snapshot has {expected}"
+            format_count(actual, "key")
+            if actual == expected
+            else f"{format_count(actual, 'key')}, but the snapshot has {expected}"
         )
         return DrillCheck("keys", detail, passed=actual == expected)
 
 
-def _records(path: Path, stop: Callable[[], object]) -> Iterator[tuple[bytes, bytes]]:
+def _iter_key_records(path: Path, stop: Callable[[], object]) -> Iterator[tuple[bytes, bytes]]:
     for number, record in enumerate(boltdb.iter_records(path, _KEY_BUCKET)):
-        if number % _STOP_EVERY == 0:
+        if number % _CANCEL_CHECK_RECORDS == 0:
             stop()
         yield record
 
 
-def _choose_keys(path: Path, *, count: int, chance: random.Random, stop: Callable[[], object]) -> tuple[bytes, ...]:
+def _sample_keys(path: Path, *, count: int, rng: random.Random, stop: Callable[[], object]) -> tuple[bytes, ...]:
     """Return up to `count` sorted keys, chosen by uniform reservoir sampling of the file's records.
 
     Raises SnapshotDamaged or FileUnreadable.
     """
     chosen: list[bytes] = []
-    for number, (_, value) in enumerate(_records(path, stop)):
-        position = number if number < count else chance.randrange(number + 1)
+    for number, (_, value) in enumerate(_iter_key_records(path, stop)):
+        position = number if number < count else rng.randrange(number + 1)
         if position < count:
-            chosen[position : position + 1] = [key_of(value)]
+            chosen[position : position + 1] = [parse_record_key(value)]
     return tuple(sorted({key for key in chosen if key}))
 
 
@@ -151,8 +155,8 @@ def _compare_keys(
     """
     file_values: dict[bytes, bytes | None] = dict.fromkeys(keys)
     has_marker = False
-    for name, value in _records(path, stop):
+    for name, value in _iter_key_records(path, stop):
         has_marker |= not value
-        if (key := key_of(value)) in file_values:
+        if (key := parse_record_key(value)) in file_values:
             file_values[key] = None if len(name) == _TOMBSTONE_BYTES else value
     return [key for key in file_values if member_values.get(key) != file_values[key]], has_marker

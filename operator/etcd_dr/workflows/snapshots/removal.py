@@ -28,11 +28,11 @@ from datetime import datetime, timedelta
 from itertools import chain
 
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.catalogue import Catalogue, PastProof, RemovalLine, RemovedSnapshot
+from etcd_dr.domain.snapshots.catalog import Catalog, CheckedRemoval, PastVerification, RemovedSnapshot
 from etcd_dr.domain.snapshots.manifest import MAX_MANIFEST_BYTES, Manifest
 from etcd_dr.domain.snapshots.pin import Pin
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (
     EtcdDrError,
     ManifestInvalid,
@@ -51,7 +51,7 @@ from etcd_dr.ports.object_store import ObjectStore, StoreEntry
 from etcd_dr.workflows.archive import Archive, RecordReader
 from etcd_dr.workflows.snapshots.folders import list_folders
 
-_LINES_KEPT_FOR = timedelta(days=400)
+_REMOVAL_RECORD_RETENTION = timedelta(days=400)
 """The minimum lifetime of removal records, which is long enough to report on the same month of the previous year."""
 
 
@@ -62,10 +62,10 @@ def pin_snapshot(archive: Archive, snapshot_id: SnapshotId, pin: Pin) -> None:
     the pin before deleting the manifest. Raises SnapshotNotFound and leaves no pin if the manifest is missing.
     """
     key = archive.layout.pin(snapshot_id)
-    _need_manifest(archive, snapshot_id)
+    _require_manifest(archive, snapshot_id)
     archive.write(key, pin)
     try:
-        _need_manifest(archive, snapshot_id)
+        _require_manifest(archive, snapshot_id)
     except SnapshotNotFound:
         archive.store.delete(key)
         raise
@@ -74,7 +74,7 @@ def pin_snapshot(archive: Archive, snapshot_id: SnapshotId, pin: Pin) -> None:
 
 def unpin_snapshot(archive: Archive, snapshot_id: SnapshotId) -> bool:
     """Remove a snapshot's pin and return whether it was pinned. Raises SnapshotNotFound or ObjectLocked."""
-    _need_manifest(archive, snapshot_id)
+    _require_manifest(archive, snapshot_id)
     was_pinned = is_pinned(archive, snapshot_id)
     if was_pinned:
         archive.store.delete(archive.layout.pin(snapshot_id))
@@ -87,12 +87,12 @@ def is_pinned(archive: Archive, snapshot_id: SnapshotId) -> bool:
     return archive.size_of(archive.layout.pin(snapshot_id)) is not None
 
 
-def _need_manifest(archive: Archive, snapshot_id: SnapshotId) -> None:
+def _require_manifest(archive: Archive, snapshot_id: SnapshotId) -> None:
     if archive.size_of(archive.layout.manifest(snapshot_id)) is None:
-        raise _not_found("the snapshot does not exist or was just deleted", archive, snapshot_id)
+        raise _not_found_error("the snapshot does not exist or was just deleted", archive, snapshot_id)
 
 
-def _not_found(message: str, archive: Archive, snapshot_id: SnapshotId) -> SnapshotNotFound:
+def _not_found_error(message: str, archive: Archive, snapshot_id: SnapshotId) -> SnapshotNotFound:
     listing = f"etcd-dr snapshot list --cluster {archive.cluster}"
     return SnapshotNotFound(
         message, subject=str(snapshot_id), next_step=hint("List the available snapshots:", ShellCommand(listing))
@@ -100,7 +100,7 @@ def _not_found(message: str, archive: Archive, snapshot_id: SnapshotId) -> Snaps
 
 
 @dataclass(frozen=True, slots=True)
-class Lock:
+class DeletionLock:
     """An object lock that prevents a snapshot's deletion. `until` is None for a legal hold or an unknown expiry."""
 
     key: str
@@ -114,7 +114,7 @@ class SnapshotDeletion:
 
     snapshot_id: SnapshotId
     freed_bytes: int
-    lock: Lock | None = None
+    lock: DeletionLock | None = None
 
     @property
     def is_deleted(self) -> bool:
@@ -122,7 +122,7 @@ class SnapshotDeletion:
 
 
 def delete_snapshot(
-    archive: Archive, snapshot: Snapshot, catalogue: Catalogue, *, force: bool, by: str = ""
+    archive: Archive, snapshot: Snapshot, catalog: Catalog, *, force: bool, by: str = ""
 ) -> SnapshotDeletion:
     """Delete a snapshot at the request of the user `by`.
 
@@ -130,12 +130,12 @@ def delete_snapshot(
     deleting anything if an object is locked.
     """
     if not force:
-        check_deletable(archive, snapshot, catalogue)
-    removal = line_of(snapshot, at=archive.context.clock.now(), by=by, reason="deleted on request")
+        check_deletable(archive, snapshot, catalog)
+    removal = build_removal_record(snapshot, at=archive.context.clock.now(), by=by, reason="deleted on request")
     return _delete_on_request(archive, removal)
 
 
-def check_deletable(archive: Archive, snapshot: Snapshot, catalogue: Catalogue) -> None:
+def check_deletable(archive: Archive, snapshot: Snapshot, catalog: Catalog) -> None:
     """Raise UsageError if deleting the snapshot requires `--force`.
 
     This applies to a pinned snapshot, the newest verified snapshot, and a snapshot that marks part of the change log as
@@ -164,7 +164,7 @@ def check_deletable(archive: Archive, snapshot: Snapshot, catalogue: Catalogue) 
             next_step="Wait for the retention policy to remove the snapshot together with that part of the change "
             "log. To delete the snapshot anyway, add --force.",
         )
-    newest = catalogue.newest_proven
+    newest = catalog.newest_verified
     if newest is not None and newest.id == snapshot.id:
         raise UsageError(
             "this is the newest verified snapshot, which a recovery would use",
@@ -183,7 +183,7 @@ def delete_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool, by:
     Raises ObjectLocked without deleting anything if an object is locked.
     """
     reason = f"deleted on request (broken: {check_broken(archive, snapshot_id, force=force)})"
-    return _delete_on_request(archive, bare_line(archive, snapshot_id, by=by, reason=reason))
+    return _delete_on_request(archive, build_minimal_removal_record(archive, snapshot_id, by=by, reason=reason))
 
 
 def check_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool) -> str:
@@ -193,7 +193,7 @@ def check_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool) -> s
     ManifestVersionUnknown for an unknown format, SnapshotNotFound if the manifest is missing, and StoreError if it
     cannot be fetched.
     """
-    problem = _fault(archive, snapshot_id)
+    problem = _find_manifest_problem(archive, snapshot_id)
     if not problem:
         raise UsageError(
             "the snapshot is not broken: its manifest is readable",
@@ -212,7 +212,7 @@ def check_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool) -> s
     return problem
 
 
-def _fault(archive: Archive, snapshot_id: SnapshotId) -> str:
+def _find_manifest_problem(archive: Archive, snapshot_id: SnapshotId) -> str:
     key = archive.layout.manifest(snapshot_id)
     try:
         if archive.store.head(key).size_bytes > MAX_MANIFEST_BYTES:
@@ -223,7 +223,7 @@ def _fault(archive: Archive, snapshot_id: SnapshotId) -> str:
     except ManifestInvalid as error:
         return error.message
     except ObjectMissing as error:
-        raise _not_found(
+        raise _not_found_error(
             "the snapshot has no manifest: its upload never completed, or it was deleted", archive, snapshot_id
         ) from error
     matches_location = manifest.snapshot_id == snapshot_id and manifest.cluster == archive.cluster
@@ -239,7 +239,7 @@ def _delete_on_request(archive: Archive, removal: RemovedSnapshot) -> SnapshotDe
             subject=archive.store.url(lock.key),
             next_step="Wait until the lock expires, or ask the store's administrator to remove the legal hold or "
             "the retention rule.",
-            context={"locked_until": exact_time_document(lock.until) if lock.until else None},
+            context={"locked_until": format_rfc3339_exact(lock.until) if lock.until else None},
         )
     archive.emit("snapshot.deleted", level="warning", snapshot_id=removal.id, reason=removal.reason)
     return deletion
@@ -260,19 +260,19 @@ def delete_objects(archive: Archive, removal: RemovedSnapshot) -> SnapshotDeleti
     manifest_key = archive.layout.manifest(snapshot_id)
     data_key = archive.layout.data(snapshot_id)
     manifest = _read_manifest(archive, manifest_key)
-    has_space = write_line(archive, removal)
+    has_space = write_removal_record(archive, removal)
     try:
         if has_space:
-            blocking_lock = _delete_decisive(store, manifest_key, data_key, manifest)
+            blocking_lock = _delete_manifest_and_data(store, manifest_key, data_key, manifest)
         else:
             blocking_lock = _delete(store, data_key) or _delete(store, manifest_key)
     except StoreUnreachable:
         raise
     except StoreError:
-        _take_line_back(archive, snapshot_id)
+        _delete_removal_record(archive, snapshot_id)
         raise
     if blocking_lock is not None:
-        _take_line_back(archive, snapshot_id)
+        _delete_removal_record(archive, snapshot_id)
         return SnapshotDeletion(snapshot_id, 0, blocking_lock)
 
     # Nothing depends on the remaining objects. If one cannot be deleted now, `sweep_uploads` retries later.
@@ -280,11 +280,11 @@ def delete_objects(archive: Archive, removal: RemovedSnapshot) -> SnapshotDeleti
         with suppress(StoreDenied):
             _delete(store, key)
     if not has_space:
-        write_line(archive, removal, is_last_try=True)
+        write_removal_record(archive, removal, is_last_try=True)
     return SnapshotDeletion(snapshot_id, sum(object_sizes.values()))
 
 
-def _find_lock(store: ObjectStore, keys: list[str], *, now: datetime) -> Lock | None:
+def _find_lock(store: ObjectStore, keys: list[str], *, now: datetime) -> DeletionLock | None:
     """Return the object lock that expires last, if any. Listings omit locks, so each object is queried."""
     locks = []
     for key in keys:
@@ -293,7 +293,7 @@ def _find_lock(store: ObjectStore, keys: list[str], *, now: datetime) -> Lock | 
         except ObjectMissing:
             continue
         if until is not None and until > now:
-            locks.append(Lock(key, until, f"the object is locked until {until:%Y-%m-%d %H:%M} UTC"))
+            locks.append(DeletionLock(key, until, f"the object is locked until {until:%Y-%m-%d %H:%M} UTC"))
     return max(locks, key=lambda lock: lock.until or now, default=None)
 
 
@@ -307,7 +307,9 @@ def _read_manifest(archive: Archive, key: str) -> bytes | None:
     return None
 
 
-def _delete_decisive(store: ObjectStore, manifest_key: str, data_key: str, manifest: bytes | None) -> Lock | None:
+def _delete_manifest_and_data(
+    store: ObjectStore, manifest_key: str, data_key: str, manifest: bytes | None
+) -> DeletionLock | None:
     """Delete the manifest and then the data. Return the lock that prevented this, if any.
 
     If the store rejects the deletion of the data, the manifest is written back.
@@ -329,19 +331,19 @@ def _delete_decisive(store: ObjectStore, manifest_key: str, data_key: str, manif
     return blocking_lock
 
 
-def _delete(store: ObjectStore, key: str) -> Lock | None:
+def _delete(store: ObjectStore, key: str) -> DeletionLock | None:
     """Delete an object. Return the lock that prevented the deletion, or None on success."""
     try:
         store.delete(key)
     except ObjectLocked as error:
-        return Lock(key, error.until, error.message)
+        return DeletionLock(key, error.until, error.message)
     return None
 
 
-def line_of(snapshot: Snapshot, *, at: datetime, by: str, reason: str) -> RemovedSnapshot:
+def build_removal_record(snapshot: Snapshot, *, at: datetime, by: str, reason: str) -> RemovedSnapshot:
     """Build a snapshot's removal record. Verification results are included only if the snapshot is trusted."""
     manifest = snapshot.manifest
-    is_trusted = snapshot.vouching.is_enough
+    is_trusted = snapshot.signature.is_acceptable
     return RemovedSnapshot(
         id=manifest.id,
         cluster=manifest.cluster,
@@ -354,20 +356,20 @@ def line_of(snapshot: Snapshot, *, at: datetime, by: str, reason: str) -> Remove
         database_bytes=manifest.database.size_bytes,
         was_vouched_for=is_trusted,
         proofs=tuple(
-            PastProof(
+            PastVerification(
                 level=verification.level,
                 result=verification.result,
                 at=verification.at,
                 rto_seconds=verification.drill.rto_seconds if verification.drill is not None else None,
             )
-            for verification in (snapshot.newest_proofs.values() if is_trusted else ())
+            for verification in (snapshot.newest_verifications.values() if is_trusted else ())
         ),
         recorded_after=manifest.changes.agreed_after if manifest.changes is not None and is_trusted else None,
         late=manifest.changes.late if manifest.changes is not None and is_trusted else (),
     )
 
 
-def bare_line(archive: Archive, snapshot_id: SnapshotId, *, by: str, reason: str) -> RemovedSnapshot:
+def build_minimal_removal_record(archive: Archive, snapshot_id: SnapshotId, *, by: str, reason: str) -> RemovedSnapshot:
     """Build a removal record from the snapshot ID alone, for a snapshot without a readable manifest."""
     return RemovedSnapshot(
         id=str(snapshot_id),
@@ -383,7 +385,7 @@ def bare_line(archive: Archive, snapshot_id: SnapshotId, *, by: str, reason: str
     )
 
 
-def write_line(archive: Archive, removal: RemovedSnapshot, *, is_last_try: bool = False) -> bool:
+def write_removal_record(archive: Archive, removal: RemovedSnapshot, *, is_last_try: bool = False) -> bool:
     """Write a removal record. Return False if the store is full and the caller should retry after freeing space.
 
     Raises StoreUnreachable. Other failures are only logged, including a full store if `is_last_try` is set.
@@ -391,14 +393,14 @@ def write_line(archive: Archive, removal: RemovedSnapshot, *, is_last_try: bool 
     signatures = archive.store.signatures
     failure = None
     try:
-        archive.write(archive.layout.removed_line(SnapshotId.parse(removal.id)), removal)
+        archive.write(archive.layout.removal_record(SnapshotId.parse(removal.id)), removal)
     except StoreUnreachable:
         raise
     except EtcdDrError as error:
         if isinstance(error, StoreFull) and not is_last_try:
             return False
         failure = error
-    if failure is None and (signatures.own_key or not signatures.are_asked_for):
+    if failure is None and (signatures.public_key or not signatures.are_required):
         return True
     archive.emit(
         "removal.not_recorded" if failure else "removal.not_signed",
@@ -410,10 +412,10 @@ def write_line(archive: Archive, removal: RemovedSnapshot, *, is_last_try: bool 
     return True
 
 
-def _take_line_back(archive: Archive, snapshot_id: SnapshotId) -> None:
+def _delete_removal_record(archive: Archive, snapshot_id: SnapshotId) -> None:
     """Delete the removal record after a failed deletion. Errors are harmless, because the snapshot still exists."""
     with suppress(StoreError):
-        archive.store.delete(archive.layout.removed_line(snapshot_id))
+        archive.store.delete(archive.layout.removal_record(snapshot_id))
 
 
 def acknowledge_vanished(archive: Archive, snapshot_id: SnapshotId, *, by: str) -> None:
@@ -422,20 +424,20 @@ def acknowledge_vanished(archive: Archive, snapshot_id: SnapshotId, *, by: str) 
     Raises UsageError if no signing key is configured, because an unsigned record would be ignored. Raises StoreError if
     the write fails.
     """
-    if not archive.store.signatures.own_key:
+    if not archive.store.signatures.public_key:
         raise UsageError(
             "cannot acknowledge the missing snapshot: no signing key is configured",
             subject=str(snapshot_id),
             next_step="Run the command on a machine that has the signing key, or specify the key with --signing-key "
             "FILE.",
         )
-    removal = bare_line(archive, snapshot_id, by=by, reason="acknowledged as missing")
-    archive.write(archive.layout.removed_line(snapshot_id), removal)
+    removal = build_minimal_removal_record(archive, snapshot_id, by=by, reason="acknowledged as missing")
+    archive.write(archive.layout.removal_record(snapshot_id), removal)
     archive.emit("snapshot.vanished_acknowledged", level="warning", snapshot_id=str(snapshot_id))
 
 
 @dataclass(frozen=True, slots=True)
-class ListedLine:
+class ListedRemoval:
     """A removal record that has been listed but not read. The snapshot ID comes from the object's name."""
 
     snapshot_id: SnapshotId
@@ -446,47 +448,53 @@ class ListedLine:
         return self.snapshot_id.taken_at
 
 
-def list_lines(archive: Archive) -> list[ListedLine]:
+def list_removal_records(archive: Archive) -> list[ListedRemoval]:
     """List the removal records in order of snapshot time, skipping invalid names. Raises StoreError."""
     removals = []
     folder = archive.layout.removed
     for stored in archive.store.list(folder):
         with suppress(ValueError):
-            removals.append(ListedLine(SnapshotId.parse(stored.key.removeprefix(folder).removesuffix(".json")), stored))
+            removals.append(
+                ListedRemoval(SnapshotId.parse(stored.key.removeprefix(folder).removesuffix(".json")), stored)
+            )
     return removals
 
 
-def read_lines(archive: Archive, listed: Iterable[ListedLine]) -> tuple[RemovalLine, ...]:
+def read_removal_records(archive: Archive, listed: Iterable[ListedRemoval]) -> tuple[CheckedRemoval, ...]:
     """Read removal records and check their signatures, skipping missing or invalid records. Raises StoreError."""
     records = RecordReader(archive)
 
-    def read(removal: ListedLine) -> RemovalLine | None:
+    def read(removal: ListedRemoval) -> CheckedRemoval | None:
         try:
             loaded = records.read(removal.stored, RemovedSnapshot)
         except (ObjectMissing, ManifestInvalid):
             return None
         matches_location = (loaded.record.id, loaded.record.cluster) == (str(removal.snapshot_id), archive.cluster)
-        return RemovalLine(loaded.record, loaded.vouching) if matches_location else None
+        return CheckedRemoval(loaded.record, loaded.signature) if matches_location else None
 
-    return tuple(removal for removal in records.each(read, list(listed)) if removal is not None)
+    return tuple(removal for removal in records.read_all(read, list(listed)) if removal is not None)
 
 
-def sweep_lines(archive: Archive) -> None:
+def sweep_removal_records(archive: Archive) -> None:
     """Delete expired removal records. Raises StoreError if the listing fails.
 
     A record is kept while a manifest references its snapshot, which would otherwise be reported as vanished. Locked
     records are left for a later run.
     """
     now = archive.context.clock.now()
-    expired = [removal for removal in list_lines(archive) if now - removal.stored.modified_at > _LINES_KEPT_FOR]
-    referenced_ids = _named(archive) if expired else frozenset()
+    expired = [
+        removal
+        for removal in list_removal_records(archive)
+        if now - removal.stored.modified_at > _REMOVAL_RECORD_RETENTION
+    ]
+    referenced_ids = _read_referenced_ids(archive) if expired else frozenset()
     for removal in expired:
         if str(removal.snapshot_id) not in referenced_ids:
             with suppress(StoreError):
                 archive.store.delete(removal.stored.key)
 
 
-def _named(archive: Archive) -> frozenset[str]:
+def _read_referenced_ids(archive: Archive) -> frozenset[str]:
     """Return the IDs of the earlier snapshots that the stored manifests reference. Raises StoreUnreachable."""
     records = RecordReader(archive)
 
@@ -499,4 +507,4 @@ def _named(archive: Archive) -> frozenset[str]:
             return []
 
     manifests = [folder.manifest for folder in list_folders(archive)[0] if folder.manifest is not None]
-    return frozenset(chain.from_iterable(records.each(read_references, manifests)))
+    return frozenset(chain.from_iterable(records.read_all(read_references, manifests)))

@@ -21,34 +21,34 @@ from functools import partial
 
 from etcd_dr.config.cluster import ChangesSection
 from etcd_dr.domain.changes.change_log import ChangeLog
-from etcd_dr.domain.changes.retention import KeptLog, SegmentRemoval, removable_segments
+from etcd_dr.domain.changes.retention import RetainedLog, SegmentRemoval, removable_segments
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.retention.policy import (
-    ReasonCode,
     RetentionDecision,
     RetentionPlan,
     RetentionPolicy,
+    RetentionReasonCode,
     decide_retention,
 )
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import count
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.text import format_count
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import EtcdDrError, SnapshotDamaged, StoreError, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.changes.prune import PrunedChanges, doubtful_names, prune_changes
+from etcd_dr.workflows.changes.prune import PrunedChanges, prune_changes, uncertain_snapshot_names
 from etcd_dr.workflows.changes.read import list_changes
-from etcd_dr.workflows.snapshots.removal import Lock, delete_objects, is_pinned, line_of
+from etcd_dr.workflows.snapshots.removal import DeletionLock, build_removal_record, delete_objects, is_pinned
 
 
 @dataclass(frozen=True, slots=True)
-class SparedSnapshot:
+class UnprunedSnapshot:
     """A snapshot that pruning skipped because of a new pin, an object lock or a store error."""
 
     snapshot_id: SnapshotId
     reason: str
-    lock: Lock | None = None
+    lock: DeletionLock | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,21 +61,21 @@ class RetentionOutcome:
 
     plan: RetentionPlan
     removed: tuple[RetentionDecision, ...]
-    spared: tuple[SparedSnapshot, ...]
+    skipped: tuple[UnprunedSnapshot, ...]
     freed_bytes: int
     dry_run: bool
     failure: StoreError | None = None
     changes: tuple[SegmentRemoval, ...] = ()
 
     @property
-    def refused(self) -> tuple[SparedSnapshot, ...]:
+    def locked(self) -> tuple[UnprunedSnapshot, ...]:
         """The snapshots that were skipped because of an object lock."""
-        return tuple(skipped for skipped in self.spared if skipped.lock is not None)
+        return tuple(skipped for skipped in self.skipped if skipped.lock is not None)
 
 
 def apply_retention(
     archive: Archive,
-    catalogue: Catalogue,
+    catalog: Catalog,
     *,
     policy: RetentionPolicy,
     dry_run: bool = False,
@@ -95,55 +95,63 @@ def apply_retention(
     unreachable or unreadable, or Cancelled between deletions.
     """
     listed = list_changes(archive) if changes is not None else []
-    retained_log = KeptLog(ChangeLog.of(listed), changes.keep) if changes is not None and changes.enabled else None
-    decide = partial(decide_retention, catalogue, policy, now=archive.context.clock.now(), changes=retained_log)
+    retained_log = RetainedLog(ChangeLog.of(listed), changes.keep) if changes is not None and changes.enabled else None
+    decide = partial(decide_retention, catalog, policy, now=archive.context.clock.now(), changes=retained_log)
     plan = decide()
-    newest = catalogue.newest_proven
+    newest = catalog.newest_verified
     if is_full and newest is not None and plan.freed_bytes < newest.stored_bytes:
-        plan = decide(one_is_coming=True).freeing(2 * newest.stored_bytes)
+        plan = decide(reserve_for_next=True).limited_to(2 * newest.stored_bytes)
     segments: tuple[SegmentRemoval, ...] = ()
     if changes is not None and listed:
-        segments = removable_segments(listed, plan.kept_bases, keep=changes.keep, doubtful=doubtful_names(catalogue))
+        segments = removable_segments(
+            listed, plan.kept_bases, keep=changes.keep, uncertain_ids=uncertain_snapshot_names(catalog)
+        )
     if dry_run:
         return RetentionOutcome(plan, plan.removed, (), plan.freed_bytes, dry_run, changes=segments)
 
     if plan.removed or segments:
-        _check_for_losses(archive, catalogue, plan)
+        _check_for_losses(archive, catalog, plan)
     outcome = RetentionOutcome(plan, (), (), 0, dry_run)
     if plan.removed:
         outcome = _remove_snapshots(archive, plan)
     if listed:
         pruned = prune_changes(archive, segments, listed)
-        outcome = replace(outcome, changes=pruned.removed, failure=outcome.failure or _reported(pruned, policy))
+        outcome = replace(
+            outcome, changes=pruned.removed, failure=outcome.failure or _failure_to_report(pruned, policy)
+        )
     return outcome
 
 
-def _check_for_losses(archive: Archive, catalogue: Catalogue, plan: RetentionPlan) -> None:
+def _check_for_losses(archive: Archive, catalog: Catalog, plan: RetentionPlan) -> None:
     """Raise SnapshotDamaged if the newest verified snapshot has been lost or damaged.
 
     Older snapshots must be kept until an administrator has investigated. If any trusted snapshots exist, untrusted
     snapshots are ignored, because anyone with write access could store a manifest without data.
     """
-    if not catalogue.snapshots:
-        catalogue = catalogue.trusting([str(snapshot.id) for snapshot in catalogue.unsigned])
-    newest_verified = catalogue.newest_proven
-    trusted_ids = {snapshot.id for snapshot in catalogue.snapshots}
-    for snapshot in catalogue.snapshots:
-        is_lost = snapshot.was_proven and not snapshot.is_proven
+    if not catalog.snapshots:
+        catalog = catalog.with_trusted([str(snapshot.id) for snapshot in catalog.unsigned])
+    newest_verified = catalog.newest_verified
+    trusted_ids = {snapshot.id for snapshot in catalog.snapshots}
+    for snapshot in catalog.snapshots:
+        is_lost = snapshot.was_verified and not snapshot.is_verified
         if is_lost and (newest_verified is None or snapshot.order > newest_verified.order):
-            raise _nothing_pruned(archive, snapshot, snapshot.damage)
+            raise _nothing_pruned_error(archive, snapshot, snapshot.damage)
     for decision in plan.kept:
-        if decision.id in trusted_ids and any(reason.code is ReasonCode.NEWEST_PROVEN for reason in decision.reasons):
+        if decision.id in trusted_ids and any(
+            reason.code is RetentionReasonCode.NEWEST_VERIFIED for reason in decision.reasons
+        ):
             newest = decision.snapshot
             expected = decision.snapshot.summary.stored_size_bytes
             actual = archive.size_of(archive.layout.data(newest.id))
             if actual is None:
-                raise _nothing_pruned(archive, newest, "the snapshot data is missing from the store")
+                raise _nothing_pruned_error(archive, newest, "the snapshot data is missing from the store")
             if actual != expected:
-                raise _nothing_pruned(archive, newest, f"the snapshot data has {actual} bytes, expected {expected}")
+                raise _nothing_pruned_error(
+                    archive, newest, f"the snapshot data has {actual} bytes, expected {expected}"
+                )
 
 
-def _nothing_pruned(archive: Archive, newest: Snapshot, problem: str) -> SnapshotDamaged:
+def _nothing_pruned_error(archive: Archive, newest: Snapshot, problem: str) -> SnapshotDamaged:
     return SnapshotDamaged(
         f"nothing was pruned because the newest verified snapshot is now damaged: {problem}",
         subject=str(newest.id),
@@ -157,22 +165,24 @@ def _nothing_pruned(archive: Archive, newest: Snapshot, problem: str) -> Snapsho
 def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome:
     now = archive.context.clock.now()
     removed: list[RetentionDecision] = []
-    skipped: list[SparedSnapshot] = []
+    skipped: list[UnprunedSnapshot] = []
     freed_bytes = 0
     failure = None
     for decision in plan.removed:
         archive.context.raise_if_cancelled()
         if is_pinned(archive, decision.id):
-            skipped.append(SparedSnapshot(decision.id, "pinned while pruning was in progress"))
+            skipped.append(UnprunedSnapshot(decision.id, "pinned while pruning was in progress"))
             continue
         reason = "; ".join(map(str, decision.reasons))
         try:
-            deletion = delete_objects(archive, line_of(decision.snapshot, at=now, by="retention", reason=reason))
+            deletion = delete_objects(
+                archive, build_removal_record(decision.snapshot, at=now, by="retention", reason=reason)
+            )
         except StoreUnreachable:
             raise
         except StoreError as error:
             failure = failure or error
-            skipped.append(SparedSnapshot(decision.id, error.message))
+            skipped.append(UnprunedSnapshot(decision.id, error.message))
             archive.emit(
                 "retention.refused",
                 level="warning",
@@ -187,10 +197,10 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome
             snapshot_id=str(decision.id),
             bytes=deletion.freed_bytes,
             reason=reason if lock is None else lock.detail,
-            locked_until=exact_time_document(lock.until) if lock is not None and lock.until else None,
+            locked_until=format_rfc3339_exact(lock.until) if lock is not None and lock.until else None,
         )
         if lock is not None:
-            skipped.append(SparedSnapshot(decision.id, lock.detail, lock))
+            skipped.append(UnprunedSnapshot(decision.id, lock.detail, lock))
             continue
         removed.append(decision)
         freed_bytes += deletion.freed_bytes
@@ -205,7 +215,7 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome
     return RetentionOutcome(plan, tuple(removed), tuple(skipped), freed_bytes, dry_run=False, failure=failure)
 
 
-def _reported(pruned: PrunedChanges, policy: RetentionPolicy) -> StoreError | None:
+def _failure_to_report(pruned: PrunedChanges, policy: RetentionPolicy) -> StoreError | None:
     """Return the error from pruning the change log, or None if the retention policy is empty.
 
     With an empty policy, deletion is assumed to be the job of a process with other credentials.
@@ -213,7 +223,7 @@ def _reported(pruned: PrunedChanges, policy: RetentionPolicy) -> StoreError | No
     return None if policy.is_empty else pruned.failure
 
 
-def add_how_to_make_room(
+def add_free_space_hint(
     error: EtcdDrError, cluster: str, policy: RetentionPolicy, outcome: RetentionOutcome | None = None
 ) -> None:
     """Add advice on freeing space to the error for a full store. `outcome` is the result of pruning, if it ran."""
@@ -231,7 +241,7 @@ def add_how_to_make_room(
         )
     elif outcome.removed:
         advice = (
-            f"The retention policy removed {count(len(outcome.removed), 'snapshot')}, but this did not free enough "
+            f"The retention policy removed {format_count(len(outcome.removed), 'snapshot')}, but this did not free enough "
             "space. In a versioned bucket, deleted objects use space until a lifecycle rule expires them."
         )
     else:

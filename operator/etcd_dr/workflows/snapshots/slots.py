@@ -32,39 +32,39 @@ from etcd_dr.domain.snapshots.slot_claims import (
     claim_name,
     claim_number,
 )
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import Busy, ManifestInvalid, ObjectExists, ObjectMissing, StoreError, StoreUnreachable
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.operator import Term
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.commit import put_manifest
 
-KEPT_FOR = timedelta(days=7)
+CLAIM_RETENTION = timedelta(days=7)
 """How long claims and decisions are kept. A snapshot that takes more than half of this time is not committed."""
 
 _FINISH_AFTER_SECONDS = 60.0
-_MOST_LIVES = 2
+_MAX_LIFETIME_FACTOR = 2
 """The maximum lifetime of a stored claim, as a multiple of the local lifetime.
 
 Claims are unsigned and may be forged.
 """
-_LONGEST_LIFE = timedelta(hours=6)  # The limit for readers that have no configured claim lifetime.
-_SHORTEST_WAIT_SECONDS = 1.0
-_LONGEST_WAIT_SECONDS = 60.0
+_MAX_CLAIM_AGE = timedelta(hours=6)  # The limit for readers that have no configured claim lifetime.
+_MIN_WAIT_SECONDS = 1.0
+_MAX_WAIT_SECONDS = 60.0
 
 
 @dataclass(frozen=True, slots=True)
-class Entered:
+class ClaimedSlot:
     """A slot that this replica has claimed. `started_at` is a reading of the arbiter's monotonic clock."""
 
     slot: datetime
     key: str
     term: Term
-    begun_at: float
+    started_at: float
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
+class BusySlot:
     """A slot that another replica is working on. The caller should check again after `seconds`."""
 
     seconds: float
@@ -72,14 +72,14 @@ class Waiting:
 
 
 @dataclass(frozen=True, slots=True)
-class Settled:
+class CompletedSlot:
     """A slot whose snapshot has already been taken. It is not taken again, even if it has since been deleted."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
-class _FoundDecision:
+class _StoredDecision:
     """A slot decision that was read from the store.
 
     `has_unknown_signer` is true if this replica has a signing key, no trusted signers are configured, and the decision
@@ -87,7 +87,7 @@ class _FoundDecision:
     """
 
     decision: SlotDecision
-    is_strange: bool
+    has_unknown_signer: bool
 
 
 @dataclass(slots=True, eq=False)
@@ -102,37 +102,37 @@ class SlotArbiter:
     _slot: datetime | None = None
     _first_seen: dict[str, float] = field(default_factory=dict)
 
-    def enter(self, slot: datetime, term: Term, *, life: timedelta) -> Entered | Waiting | Settled:
+    def acquire(self, slot: datetime, term: Term, *, lifetime: timedelta) -> ClaimedSlot | BusySlot | CompletedSlot:
         """Claim the slot for `lifetime`, or report that it is busy or completed. Raises StoreError."""
         if slot != self._slot:
             self._slot = slot
             self._first_seen = {}
-        existing = self._decision(slot)
+        existing = self._read_decision(slot)
         if existing is not None and (state := self._finish(existing, term)) is not None:
             return state
         number, claim = self._newest_claim(slot)
         if claim is not None:
-            max_lifetime_seconds = _MOST_LIVES * life.total_seconds()
+            max_lifetime_seconds = _MAX_LIFETIME_FACTOR * lifetime.total_seconds()
             claim = claim.replace(life_seconds=min(claim.life_seconds, max_lifetime_seconds))
             key = self._claim_key(slot, number)
-            observed_seconds = self._watched_seconds(f"{key} {claim.token}")
+            observed_seconds = self._seconds_since_first_seen(f"{key} {claim.token}")
             if claim.holder == term.holder and claim.fencing == term.fencing:
-                return Entered(slot, key, term, self.now())
-            if not claim.gives_way_to(holder=term.holder, fencing=term.fencing, watched_seconds=observed_seconds):
-                return _waiting(
+                return ClaimedSlot(slot, key, term, self.now())
+            if not claim.allows_takeover(holder=term.holder, fencing=term.fencing, observed_seconds=observed_seconds):
+                return _retry_later(
                     claim.life_seconds - observed_seconds,
                     f"{claim.holder} is taking this snapshot",
-                    of=claim.life_seconds,
+                    lifetime_seconds=claim.life_seconds,
                 )
-        return self._claim(slot, term, number + 1, life)
+        return self._claim(slot, term, number + 1, lifetime)
 
-    def decide(self, entered: Entered, manifest: Manifest) -> None:
+    def decide(self, claimed: ClaimedSlot, manifest: Manifest) -> None:
         """Record this snapshot as the result of the slot.
 
         Raises Busy if the slot already has another snapshot, or if this snapshot took more than half of
         `CLAIM_RETENTION`.
         """
-        if self.now() - entered.begun_at > KEPT_FOR.total_seconds() / 2:
+        if self.now() - claimed.started_at > CLAIM_RETENTION.total_seconds() / 2:
             raise Busy(
                 "the scheduled snapshot took too long. Another replica may have already completed it",
                 subject=self.archive.cluster,
@@ -142,41 +142,41 @@ class SlotArbiter:
             )
         decision = SlotDecision(
             cluster=self.archive.cluster,
-            slot=entered.slot,
-            holder=entered.term.holder,
-            fencing=entered.term.fencing,
+            slot=claimed.slot,
+            holder=claimed.term.holder,
+            fencing=claimed.term.fencing,
             decided_at=self.archive.context.clock.now(),
             manifest=manifest,
         )
-        key = self.archive.layout.decision(entered.slot)
+        key = self.archive.layout.decision(claimed.slot)
         try:
             self.archive.write(key, decision, if_absent=True)
         except ObjectExists as error:
-            existing = self._decision(entered.slot)
-            if existing is not None and not self._is_given_up(existing):
+            existing = self._read_decision(claimed.slot)
+            if existing is not None and not self._is_abandoned(existing):
                 winner = existing.decision
                 if winner.manifest.id == manifest.id:
                     return
                 raise Busy(
                     f"{winner.holder} already took snapshot {winner.manifest.id}, which was scheduled for "
-                    f"{exact_time_document(entered.slot)}",
+                    f"{format_rfc3339_exact(claimed.slot)}",
                     subject=self.archive.cluster,
                     next_step="No action is required. This replica removed its duplicate upload.",
                 ) from error
             self.archive.emit(
                 "slot.decision_replaced",
                 level="warning",
-                slot=exact_time_document(entered.slot),
+                slot=format_rfc3339_exact(claimed.slot),
                 reason="the existing record for this scheduled snapshot has no trusted signature",
             )
             self.archive.write(key, decision)
 
-    def leave(self, entered: Entered) -> None:
+    def release(self, claimed: ClaimedSlot) -> None:
         """Release the claim after a failure, so that another replica can retry immediately."""
         with suppress(StoreError):
-            self.archive.store.delete(entered.key)
+            self.archive.store.delete(claimed.key)
 
-    def _decision(self, slot: datetime) -> _FoundDecision | None:
+    def _read_decision(self, slot: datetime) -> _StoredDecision | None:
         """Return the slot's decision, or None if it is missing or untrusted."""
         key = self.archive.layout.decision(slot)
         signatures = self.archive.store.signatures
@@ -187,30 +187,30 @@ class SlotArbiter:
         except StoreUnreachable:
             raise
         except StoreError:  # A trusted signer would not write an unreadable object, such as an oversized one.
-            if signatures.are_asked_for:
+            if signatures.are_required:
                 return None
             raise
-        has_unknown_signer = bool(signatures.own_key) and not loaded.known_key
-        if not loaded.vouching.is_enough:
+        has_unknown_signer = bool(signatures.public_key) and not loaded.known_key
+        if not loaded.signature.is_acceptable:
             return None
         check_decision(loaded.record, subject=self.archive.store.url(key), cluster=self.archive.cluster, slot=slot)
-        return _FoundDecision(loaded.record, has_unknown_signer)
+        return _StoredDecision(loaded.record, has_unknown_signer)
 
-    def _is_given_up(self, existing: _FoundDecision) -> bool:
+    def _is_abandoned(self, existing: _StoredDecision) -> bool:
         """Return whether a decision from an unknown signer has remained uncommitted for a minute.
 
         Such a decision must be replaced, because committing it would sign an untrusted manifest with the local key.
         """
         manifest = existing.decision.manifest
         return (
-            existing.is_strange
-            and self._watched_seconds(f"decision {manifest.id}") >= _FINISH_AFTER_SECONDS
+            existing.has_unknown_signer
+            and self._seconds_since_first_seen(f"decision {manifest.id}") >= _FINISH_AFTER_SECONDS
             and self.archive.size_of(self.archive.layout.manifest(manifest.snapshot_id)) is None
         )
 
     def _newest_claim(self, slot: datetime) -> tuple[int, SlotClaim | None]:
         """Return the number of the newest claim, or 0 if there are no claims, and the claim if it is readable."""
-        folder = self.archive.layout.claims_of(slot)
+        folder = self.archive.layout.slot_claims(slot)
         numbers = [claim_number(stored.key.removeprefix(folder)) for stored in self.archive.store.list(folder)]
         number = max((candidate for candidate in numbers if candidate is not None), default=0)
         if number == 0:
@@ -225,7 +225,7 @@ class SlotArbiter:
             self.archive.context.events.emit("slot.claim_unreadable", level="warning", reason=str(error))
             return number, None  # Ignoring the claim is safe, because the decision prevents duplicates.
 
-    def _claim(self, slot: datetime, term: Term, number: int, lifetime: timedelta) -> Entered | Waiting:
+    def _claim(self, slot: datetime, term: Term, number: int, lifetime: timedelta) -> ClaimedSlot | BusySlot:
         key = self._claim_key(slot, number)
         claim = SlotClaim(
             cluster=self.archive.cluster,
@@ -239,17 +239,17 @@ class SlotArbiter:
         try:
             self.archive.store.put(key, canonical_json(claim), if_absent=True)
         except ObjectExists:
-            return Waiting(_SHORTEST_WAIT_SECONDS, "another replica claimed the slot first")
+            return BusySlot(_MIN_WAIT_SECONDS, "another replica claimed the slot first")
         self.archive.emit(
             "slot.claimed",
-            slot=exact_time_document(slot),
+            slot=format_rfc3339_exact(slot),
             claim=number,
             fencing=term.fencing,
             mode=term.mode.value,
         )
-        return Entered(slot, key, term, self.now())
+        return ClaimedSlot(slot, key, term, self.now())
 
-    def _finish(self, existing: _FoundDecision, term: Term) -> Waiting | Settled | None:
+    def _finish(self, existing: _StoredDecision, term: Term) -> BusySlot | CompletedSlot | None:
         """Commit the snapshot in a stored decision if necessary, and return the state of the slot.
 
         Returns None if the signer is unknown and the slot can be claimed again. Another replica's decision is left
@@ -261,34 +261,34 @@ class SlotArbiter:
         layout = self.archive.layout
         snapshot_id = manifest.snapshot_id
         if self.archive.size_of(layout.manifest(snapshot_id)) is not None:
-            return Settled(f"{decision.holder} took snapshot {manifest.id}")
-        observed_seconds = self._watched_seconds(f"decision {manifest.id}")
+            return CompletedSlot(f"{decision.holder} took snapshot {manifest.id}")
+        observed_seconds = self._seconds_since_first_seen(f"decision {manifest.id}")
         if decision.holder != term.holder and observed_seconds < _FINISH_AFTER_SECONDS:
-            return _waiting(
+            return _retry_later(
                 _FINISH_AFTER_SECONDS - observed_seconds, f"{decision.holder} is about to commit {manifest.id}"
             )
         if self.archive.size_of(layout.data(snapshot_id)) != manifest.stored_size_bytes:
-            return Settled(f"{decision.holder} took snapshot {manifest.id}, which has since been removed")
-        if existing.is_strange:
+            return CompletedSlot(f"{decision.holder} took snapshot {manifest.id}, which has since been removed")
+        if existing.has_unknown_signer:
             return None
         put_manifest(self.archive, manifest)
         self.archive.emit(
             "slot.finished",
             level="warning",
             snapshot_id=manifest.id,
-            slot=exact_time_document(decision.slot),
+            slot=format_rfc3339_exact(decision.slot),
             begun_by=decision.holder,
         )
-        return Settled(f"committed snapshot {manifest.id}, which was left uncommitted by {decision.holder}")
+        return CompletedSlot(f"committed snapshot {manifest.id}, which was left uncommitted by {decision.holder}")
 
     def _claim_key(self, slot: datetime, number: int) -> str:
-        return self.archive.layout.claims_of(slot) + claim_name(number)
+        return self.archive.layout.slot_claims(slot) + claim_name(number)
 
-    def _watched_seconds(self, record_id: str) -> float:
+    def _seconds_since_first_seen(self, record_id: str) -> float:
         return self.now() - self._first_seen.setdefault(record_id, self.now())
 
 
-def open_claim(archive: Archive) -> SlotClaim | None:
+def find_active_claim(archive: Archive) -> SlotClaim | None:
     """Return an unexpired claim whose slot has no decision, or None if no scheduled snapshot is in progress.
 
     Raises StoreError.
@@ -306,7 +306,7 @@ def open_claim(archive: Archive) -> SlotClaim | None:
 
     for folder, stored in claims:
         age = abs(now - stored.modified_at)
-        if folder not in decided and age < _LONGEST_LIFE:
+        if folder not in decided and age < _MAX_CLAIM_AGE:
             with suppress(ObjectMissing, ManifestInvalid):
                 body = store.get(stored.key, limit_bytes=MAX_CLAIM_BYTES)
                 claim = parse_record(SlotClaim, body, subject=store.url(stored.key))
@@ -319,12 +319,12 @@ def sweep_claims(archive: Archive) -> None:
     """Delete claims and decisions that are older than `CLAIM_RETENTION`. Raises StoreError if the listing fails."""
     now = archive.context.clock.now()
     store = archive.store
-    stale = [stored.key for stored in store.list(archive.layout.claims) if now - stored.modified_at > KEPT_FOR]
+    stale = [stored.key for stored in store.list(archive.layout.claims) if now - stored.modified_at > CLAIM_RETENTION]
     for key in stale:
         with suppress(StoreError):  # A locked object is deleted by a later run.
             store.delete(key)
 
 
-def _waiting(seconds: float, reason: str, *, of: float = _LONGEST_WAIT_SECONDS) -> Waiting:
+def _retry_later(seconds: float, reason: str, *, lifetime_seconds: float = _MAX_WAIT_SECONDS) -> BusySlot:
     """Return a bounded retry delay, so that the caller notices if the other replica finishes early."""
-    return Waiting(max(_SHORTEST_WAIT_SECONDS, min(seconds, of / 4, _LONGEST_WAIT_SECONDS)), reason)
+    return BusySlot(max(_MIN_WAIT_SECONDS, min(seconds, lifetime_seconds / 4, _MAX_WAIT_SECONDS)), reason)

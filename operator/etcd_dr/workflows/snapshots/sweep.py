@@ -12,7 +12,7 @@ from etcd_dr.ports.object_store import UnfinishedUpload
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.snapshots.folders import list_uncommitted, parse_folder_name
 from etcd_dr.workflows.snapshots.hidden import has_hidden_manifest
-from etcd_dr.workflows.snapshots.removal import sweep_lines
+from etcd_dr.workflows.snapshots.removal import sweep_removal_records
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +35,7 @@ class SweepOutcome:
     """
 
     removed: tuple[Leftover, ...]
-    kept: tuple[Leftover, ...]
+    retained: tuple[Leftover, ...]
     locked: tuple[Leftover, ...]
     failure: StoreError | None = None
 
@@ -50,12 +50,12 @@ def sweep_uploads(archive: Archive, *, grace: timedelta, dry_run: bool = False) 
     retained: list[Leftover] = []
     locked: list[Leftover] = []
     failure: StoreError | None = None
-    for leftover in [*_uploads(archive, now, grace), *_folders(archive, now, grace)]:
+    for leftover in [*_find_unfinished_uploads(archive, now, grace), *_find_uncommitted_folders(archive, now, grace)]:
         if not leftover.is_stale:
             retained.append(leftover)
             continue
         try:
-            is_removed = dry_run or _remove(archive, leftover)
+            is_removed = dry_run or _remove_leftover(archive, leftover)
         except ObjectLocked as error:
             locked.append(replace(leftover, reason=f"{leftover.reason}; {error.message}", locked_until=error.until))
             continue
@@ -72,20 +72,20 @@ def sweep_uploads(archive: Archive, *, grace: timedelta, dry_run: bool = False) 
         if not dry_run:
             archive.emit("upload.swept", snapshot_id=leftover.name, reason=leftover.reason)
     if not dry_run:
-        sweep_lines(archive)
+        sweep_removal_records(archive)
     return SweepOutcome(tuple(removed), tuple(retained), tuple(locked), failure)
 
 
-def _uploads(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
+def _find_unfinished_uploads(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
     prefix = archive.layout.snapshots
     for upload in archive.store.unfinished_uploads(prefix):
         name = upload.key.removeprefix(prefix).partition("/")[0]
         if parse_folder_name(name) is not None:
-            age = now - upload.begun_at
-            yield Leftover(name, f"unfinished upload, started {_ago(age)}", age > grace, upload=upload)
+            age = now - upload.started_at
+            yield Leftover(name, f"unfinished upload, started {_format_age(age)}", age > grace, upload=upload)
 
 
-def _folders(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
+def _find_uncommitted_folders(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Leftover]:
     for entry in list_uncommitted(archive):
         is_stale = entry.is_stale(now=now, grace=grace)
         if is_stale and has_hidden_manifest(archive, SnapshotId.parse(entry.name)):
@@ -93,11 +93,11 @@ def _folders(archive: Archive, now: datetime, grace: timedelta) -> Iterator[Left
             yield Leftover(entry.name, reason, is_stale=False)
             continue
         objects = "1 object" if entry.object_count == 1 else f"{entry.object_count} objects"
-        reason = f"{objects} without a manifest, last written {_ago(now - entry.newest_object_at)}"
+        reason = f"{objects} without a manifest, last written {_format_age(now - entry.newest_object_at)}"
         yield Leftover(entry.name, reason, is_stale)
 
 
-def _remove(archive: Archive, leftover: Leftover) -> bool:
+def _remove_leftover(archive: Archive, leftover: Leftover) -> bool:
     """Delete a leftover and return True. Return False without deleting it if the folder now has a manifest."""
     store = archive.store
     layout = archive.layout
@@ -112,6 +112,6 @@ def _remove(archive: Archive, leftover: Leftover) -> bool:
     return True
 
 
-def _ago(age: timedelta) -> str:
+def _format_age(age: timedelta) -> str:
     hours = age.total_seconds() / 3600
     return f"{hours:.0f} h ago" if hours >= 1 else f"{max(0, hours * 60):.0f} min ago"

@@ -25,18 +25,18 @@ from pathlib import Path
 from typing import Protocol
 
 from etcd_dr import __version__
-from etcd_dr.domain.cluster import MemberList, id_text
+from etcd_dr.domain.cluster import MemberList, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.health.membership import advise
+from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.nodes.expectations import Expectations
-from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.signatures import sign_it_elsewhere
-from etcd_dr.domain.snapshots.key_files import closed_secrets
+from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.signatures import sign_elsewhere_hint
+from etcd_dr.domain.snapshots.key_files import find_key_file_problem
 from etcd_dr.domain.snapshots.manifest import SAFETY_LABEL, CompanionsFacts, KeyFileTrial, Manifest, SourceFacts
-from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate
-from etcd_dr.domain.snapshots.proof import Proof, ProofResult
+from etcd_dr.domain.snapshots.member_choice import MemberChoice, RankedMember, choose_member, no_candidate_error
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import Verification, VerificationResult
 from etcd_dr.domain.stored_membership import MisrecordedMember, correct_members
 from etcd_dr.domain.usage import UsageTable
 from etcd_dr.errors import (
@@ -54,13 +54,19 @@ from etcd_dr.errors import (
 from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Pause, Phase
 from etcd_dr.ports.etcd import EtcdConnector
-from etcd_dr.ports.machine import GatheredFiles
+from etcd_dr.ports.files import GatheredFiles
 from etcd_dr.workflows import ensure_configured
-from etcd_dr.workflows.companions import CompanionOrder, gather_companions, store_companions
+from etcd_dr.workflows.companions import CompanionRequest, gather_companions, store_companions
 from etcd_dr.workflows.defragmentation_record import await_defragmentation
 from etcd_dr.workflows.health.observe_members import LiveCluster, observe_members
-from etcd_dr.workflows.snapshots.attempt import NO_HOOKS, Attempt, AttemptDependencies, Received, SnapshotHooks
-from etcd_dr.workflows.snapshots.claim import Claim, claim_for, meant_clusters
+from etcd_dr.workflows.snapshots.attempt import (
+    NO_HOOKS,
+    AttemptDependencies,
+    ReceivedSnapshot,
+    SnapshotAttempt,
+    SnapshotHooks,
+)
+from etcd_dr.workflows.snapshots.claim import PrefixClaim, allowed_cluster_ids, claim_by_id
 from etcd_dr.workflows.snapshots.commit import (
     commit_snapshot,
     database_facts,
@@ -72,14 +78,14 @@ from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import try_key_files
 from etcd_dr.workflows.snapshots.verify import VerifyDependencies
 
-_DAMAGED_TRIES = 2
+_MAX_DAMAGED_ATTEMPTS = 2
 
 
 class TakeSnapshotDependencies(AttemptDependencies, VerifyDependencies, Protocol):
     """Dependencies for taking a snapshot, which may verify an older snapshot to identify the cluster."""
 
     @property
-    def companions(self) -> CompanionOrder | None: ...
+    def companions(self) -> CompanionRequest | None: ...
 
     @property
     def connector(self) -> EtcdConnector: ...
@@ -89,7 +95,7 @@ class TakeSnapshotDependencies(AttemptDependencies, VerifyDependencies, Protocol
 
 
 @dataclass(frozen=True, slots=True)
-class SnapshotOrder:
+class TakeSnapshotRequest:
     """The parameters for taking a snapshot.
 
     `reason` is recorded in the manifest. `endpoint` selects the source member, which is chosen automatically by
@@ -135,45 +141,49 @@ class SnapshotOutcome:
     """The space usage of the database, including any names that the manifest omits."""
 
     @property
-    def failed_proofs(self) -> tuple[Proof, ...]:
+    def failed_verifications(self) -> tuple[Verification, ...]:
         """The verifications that failed. Each one requires the user's attention."""
-        return tuple(verification for verification in self.snapshot.proofs if verification.result is ProofResult.FAILED)
+        return tuple(
+            verification
+            for verification in self.snapshot.verifications
+            if verification.result is VerificationResult.FAILED
+        )
 
 
 def take_snapshot(
-    request: SnapshotOrder, *, ports: TakeSnapshotDependencies, hooks: SnapshotHooks = NO_HOOKS
+    request: TakeSnapshotRequest, *, dependencies: TakeSnapshotDependencies, hooks: SnapshotHooks = NO_HOOKS
 ) -> SnapshotOutcome:
     """Take, verify and commit a snapshot.
 
     Raises NoUsableMember (or the member's error if there is only one), SnapshotDamaged, ForeignCluster, StoreError,
     LocalStorageFull or Cancelled. A failed run leaves no visible snapshot in the store.
     """
-    return _Run(request, ports, hooks, ports.context.clock.monotonic()).carry_out()
+    return _SnapshotRun(request, dependencies, hooks, dependencies.context.clock.monotonic()).run()
 
 
 @dataclass(slots=True)
-class _Run:
+class _SnapshotRun:
     """The state of one `take_snapshot` call."""
 
-    order: SnapshotOrder
-    ports: TakeSnapshotDependencies
+    request: TakeSnapshotRequest
+    dependencies: TakeSnapshotDependencies
     hooks: SnapshotHooks
-    begun: float
-    failed: list[FailedAttempt] = field(default_factory=list)
+    started: float
+    failed_attempts: list[FailedAttempt] = field(default_factory=list)
     phases: list[Phase] = field(default_factory=list)
     warnings: list[str] = field(default_factory=list)
-    gathered: GatheredFiles | None = None
+    companion_files: GatheredFiles | None = None
     key_files: tuple[KeyFileTrial, ...] = ()
     misrecorded: tuple[MisrecordedMember, ...] = ()
     expects: Expectations | None = None
-    claim: Claim | None = None
+    claim: PrefixClaim | None = None
 
-    def carry_out(self) -> SnapshotOutcome:
-        ensure_configured(self.ports.connector, self.ports.encoder)
-        self.ports.archive.store.signatures.try_out()
-        for name in self.ports.scratch.sweep():  # 1
-            self.ports.archive.emit("scratch.swept", level="warning", file=name)
-        self.gathered = self._gather()  # 2
+    def run(self) -> SnapshotOutcome:
+        ensure_configured(self.dependencies.connector, self.dependencies.encoder)
+        self.dependencies.archive.store.signatures.check_can_sign()
+        for name in self.dependencies.scratch.sweep():  # 1
+            self.dependencies.archive.emit("scratch.swept", level="warning", file=name)
+        self.companion_files = self._gather_companions()  # 2
         choice, member_list, received = self._receive()  # 3 to 5
         self.warnings += received.source.warnings
         snapshot = self._commit(received, member_list)  # 6
@@ -181,14 +191,14 @@ class _Run:
             snapshot=snapshot,
             choice=choice,
             source=received.source,
-            failed_attempts=tuple(self.failed),
+            failed_attempts=tuple(self.failed_attempts),
             phases=tuple(self.phases),
             warnings=tuple(dict.fromkeys(self.warnings)),
-            duration_seconds=self._seconds_since(self.begun),
+            duration_seconds=self._seconds_since(self.started),
             usage=received.status.usage.table if received.status.usage else None,
         )
 
-    def _receive(self) -> tuple[MemberChoice, MemberList | None, Received]:
+    def _receive(self) -> tuple[MemberChoice, MemberList | None, ReceivedSnapshot]:
         """Choose a member and receive its snapshot.
 
         The members are queried again after waiting for a defragmentation. They are also queried again if the connection
@@ -198,28 +208,30 @@ class _Run:
         has_waited = False
         while True:
             with observe_members(
-                self.ports.connector, deadline=self.ports.limits.call_deadline, named_endpoint=self.order.endpoint
+                self.dependencies.connector,
+                deadline=self.dependencies.limits.call_deadline,
+                extra_endpoint=self.request.endpoint,
             ) as live:
                 try:
                     choice = self._choose(live)  # 3
                 except EtcdError as error:
                     raise connection_error or error from error.__cause__
-                self.claim = claim_for(
+                self.claim = claim_by_id(
                     choice.candidates[0].status.cluster_id,
-                    claimed_by=self.order.taken_by,
-                    accept_new_cluster_id=self.order.accept_new_cluster_id,
-                    ports=self.ports,
+                    claimed_by=self.request.taken_by,
+                    accept_new_cluster_id=self.request.accept_new_cluster_id,
+                    dependencies=self.dependencies,
                 )  # 4
-                if not has_waited and await_defragmentation(self.ports.archive, self.ports.pause):
+                if not has_waited and await_defragmentation(self.dependencies.archive, self.dependencies.pause):
                     has_waited = True
                     continue
                 self.warnings += self.claim.warnings
                 if connection_error is None:
-                    self.phases.append(Phase("choosing", self._seconds_since(self.begun)))
+                    self.phases.append(Phase("choosing", self._seconds_since(self.started)))
                 try:
                     received = self._try_members(choice, live)  # 5
                 except MemberUnreachable as error:
-                    if len(choice.candidates) > 1 or len(self.failed) >= self.ports.limits.attempts:
+                    if len(choice.candidates) > 1 or len(self.failed_attempts) >= self.dependencies.limits.attempts:
                         raise
                     connection_error = error
                 else:
@@ -229,17 +241,21 @@ class _Run:
                     return choice, live.member_list, received
 
     def _seconds_since(self, started: float) -> float:
-        return self.ports.context.clock.monotonic() - started
+        return self.dependencies.context.clock.monotonic() - started
 
-    def _gather(self) -> GatheredFiles | None:
+    def _gather_companions(self) -> GatheredFiles | None:
         """Collect the companion files and warn about missing ones. Return None if none are configured."""
-        if self.ports.companions is None:
+        if self.dependencies.companions is None:
             return None
-        started = self.ports.context.clock.monotonic()
-        gathered = gather_companions(self.ports.companions, encoder=self.ports.encoder, context=self.ports.context)
+        started = self.dependencies.context.clock.monotonic()
+        gathered = gather_companions(
+            self.dependencies.companions, encoder=self.dependencies.encoder, context=self.dependencies.context
+        )
         for missing in gathered.missing:
             self.warnings.append(f"companion file {missing.name} is missing: {missing.reason}")
-            self.ports.archive.emit("companions.missing", level="warning", file=missing.name, reason=missing.reason)
+            self.dependencies.archive.emit(
+                "companions.missing", level="warning", file=missing.name, reason=missing.reason
+            )
         self.phases.append(Phase("gathering companions", self._seconds_since(started), gathered.total_bytes))
         return gathered
 
@@ -247,29 +263,29 @@ class _Run:
         choice = choose_member(
             live.members,
             quorum_revision=live.quorum_revision,
-            cluster_ids=meant_clusters(self.ports.archive, live, requested_id=self.order.cluster_id),
-            max_applied_lag=self.ports.limits.max_applied_lag,
-            named_endpoint=self.order.endpoint,
+            cluster_ids=allowed_cluster_ids(self.dependencies.archive, live, requested_id=self.request.cluster_id),
+            max_applied_lag=self.dependencies.limits.max_applied_lag,
+            requested_endpoint=self.request.endpoint,
         )
-        for rejected in choice.refused:
-            self.ports.archive.emit(
+        for rejected in choice.rejected:
+            self.dependencies.archive.emit(
                 "snapshot.member_refused",
                 level="warning",
                 member=rejected.observed.label,
                 endpoint=rejected.observed.endpoint,
                 reason=rejected.reason,
             )
-        self.ports.context.raise_if_cancelled()  # do not report a cancellation as unresponsive members
+        self.dependencies.context.raise_if_cancelled()  # do not report a cancellation as unresponsive members
         if not choice.candidates:
-            raise no_candidate(choice, platform=self.order.platform)
+            raise no_candidate_error(choice, platform=self.request.platform)
         return choice
 
-    def _try_members(self, choice: MemberChoice, live: LiveCluster) -> Received:
-        candidates = choice.candidates[: self.ports.limits.attempts]
+    def _try_members(self, choice: MemberChoice, live: LiveCluster) -> ReceivedSnapshot:
+        candidates = choice.candidates[: self.dependencies.limits.attempts]
         damaged_count = 0
         for candidate in candidates:
-            started = self.ports.context.clock.monotonic()
-            number = len(self.failed) + 1
+            started = self.dependencies.context.clock.monotonic()
+            number = len(self.failed_attempts) + 1
             try:
                 received = self._attempt(candidate, live, number)
             except ForeignCluster:  # all members have the same data
@@ -277,18 +293,18 @@ class _Run:
             except (EtcdError, SnapshotDamaged, Busy) as error:
                 if isinstance(error, SnapshotDamaged):
                     damaged_count += 1
-                self._note_failure(candidate, error, number, self._seconds_since(started))
-                if candidate is candidates[-1] or damaged_count == _DAMAGED_TRIES:
-                    raise self._given_up(error) from error
+                self._record_failure(candidate, error, number, self._seconds_since(started))
+                if candidate is candidates[-1] or damaged_count == _MAX_DAMAGED_ATTEMPTS:
+                    raise self._final_error(error) from error
             else:
                 self.phases += received.phases
                 return received
         raise AssertionError("the last attempt must return or raise")
 
-    def _attempt(self, candidate: RankedMember, live: LiveCluster, number: int) -> Received:
+    def _attempt(self, candidate: RankedMember, live: LiveCluster, number: int) -> ReceivedSnapshot:
         observed = candidate.observed
-        context = self.ports.context
-        self.ports.archive.emit(
+        context = self.dependencies.context
+        self.dependencies.archive.emit(
             "snapshot.member_chosen",
             member=observed.label,
             endpoint=observed.endpoint,
@@ -296,29 +312,29 @@ class _Run:
             attempt=number,
         )
         for warning in candidate.warnings:
-            self.ports.archive.emit("snapshot.warning", level="warning", member=observed.label, reason=warning)
+            self.dependencies.archive.emit("snapshot.warning", level="warning", member=observed.label, reason=warning)
         snapshot_id = SnapshotId.create(context.clock.now(), context.tokens.token())
-        is_unknown_cluster = self.claim is not None and self.claim.refusal is not None
-        hooks = replace(self.hooks, look_into=self._look_into, looks_first=is_unknown_cluster)
-        return Attempt(self.ports, hooks, snapshot_id, candidate, live).carry_out()
+        is_unknown_cluster = self.claim is not None and self.claim.rejection is not None
+        hooks = replace(self.hooks, inspect=self._inspect_database, inspects_before_upload=is_unknown_cluster)
+        return SnapshotAttempt(self.dependencies, hooks, snapshot_id, candidate, live).run()
 
-    def _look_into(self, plain: Path) -> None:
+    def _inspect_database(self, plain: Path) -> None:
         """Record the database's expectations, confirm prefix ownership, run the caller's hook and test the key
         files.
         """
-        cluster = self.ports.archive.cluster
-        self.expects = find_expectations(plain, cluster=cluster, login=None, context=self.ports.context)
+        cluster = self.dependencies.archive.cluster
+        self.expects = find_expectations(plain, cluster=cluster, login=None, context=self.dependencies.context)
         if self.claim is not None:
             self.warnings += self.claim.confirm(plain, self.expects.content)
-        if self.hooks.look_into is not None:
-            self.hooks.look_into(plain)
-        if self.ports.key_files is not None:
-            files = self.gathered.files if self.gathered is not None else ()
+        if self.hooks.inspect is not None:
+            self.hooks.inspect(plain)
+        if self.dependencies.key_files is not None:
+            files = self.companion_files.files if self.companion_files is not None else ()
             self.key_files = try_key_files(
-                plain, files, key_files=self.ports.key_files, context=self.ports.context, is_quick=True
+                plain, files, key_files=self.dependencies.key_files, context=self.dependencies.context, is_quick=True
             )
 
-    def _compare_members(self, received: Received, live: LiveCluster) -> None:
+    def _compare_members(self, received: ReceivedSnapshot, live: LiveCluster) -> None:
         """Find errors in the database's stored member list, and warn about their effect on an upgrade."""
         source = received.source
         stored = received.status.stored_members(own_id=source.status.member_id or None)
@@ -329,17 +345,21 @@ class _Run:
         if stored.misrecorded(members):  # refresh the list, because a member may have been added during the snapshot
             connection = live.connections[source.observed.endpoint]
             try:
-                members += connection.member_list(linearizable=False, deadline=self.ports.limits.call_deadline).members
+                members += connection.member_list(
+                    linearizable=False, deadline=self.dependencies.limits.call_deadline
+                ).members
             except EtcdError:
                 members += stored.members
         self.misrecorded = stored.misrecorded(members)
         version = EtcdVersion.parse(source.status.version)
-        platform = platform_named(self.order.platform)
-        for advice in advise(self.misrecorded, owner=source.observed.label, version=version, commands=platform):
-            if not advice.is_note:
+        platform = get_platform(self.request.platform)
+        for advice in membership_advice(
+            self.misrecorded, owner=source.observed.label, version=version, platform=platform
+        ):
+            if not advice.is_informational:
                 self.warnings.append(hint(f"{advice.summary}.", advice.next_step))
 
-    def _warn_if_stale(self, received: Received, live: LiveCluster) -> None:
+    def _warn_if_stale(self, received: ReceivedSnapshot, live: LiveCluster) -> None:
         """Warn if a proxy selected a lagging member. Other sources are checked before they send a snapshot."""
         revision = received.status.current_revision
         if received.source.observed.is_proxy and revision < (live.quorum_revision or 0):
@@ -351,22 +371,24 @@ class _Run:
                 )
             )
 
-    def _warn_of_downgrade(self, received: Received) -> None:
+    def _warn_of_downgrade(self, received: ReceivedSnapshot) -> None:
         """Warn about an unfinished downgrade, because etcd 3.5 cannot start from a snapshot that records one."""
         if received.status.downgrade_to is not None:
             # Imported here so that an ordinary snapshot does not load the health rules.
             from etcd_dr.domain.health.findings.member_files import describe_downgrade  # noqa: PLC0415
 
             version = EtcdVersion.parse(received.source.status.version)
-            platform = platform_named(self.order.platform)
+            platform = get_platform(self.request.platform)
             advice = describe_downgrade(received.status.downgrade_to, running=version, commands=platform)
             self.warnings.append(hint(f"{advice.summary}.", advice.next_step))
 
-    def _note_failure(self, candidate: RankedMember, error: EtcdDrError, number: int, seconds: float) -> None:
+    def _record_failure(self, candidate: RankedMember, error: EtcdDrError, number: int, seconds: float) -> None:
         observed = candidate.observed
-        self.failed.append(FailedAttempt(observed.label, observed.endpoint, error.code, error.message, seconds))
+        self.failed_attempts.append(
+            FailedAttempt(observed.label, observed.endpoint, error.code, error.message, seconds)
+        )
         self.warnings.append(f"{observed.label} failed to serve a snapshot: {error.message}")
-        self.ports.archive.emit(
+        self.dependencies.archive.emit(
             "snapshot.attempt_failed",
             level="warning",
             member=observed.label,
@@ -376,22 +398,24 @@ class _Run:
             reason=error.message,
         )
 
-    def _given_up(self, error: EtcdDrError) -> EtcdDrError:
-        is_denied_by_all = isinstance(error, AccessDenied) and {attempt.code for attempt in self.failed} == {error.code}
-        is_one_address = len({attempt.endpoint for attempt in self.failed}) == 1
+    def _final_error(self, error: EtcdDrError) -> EtcdDrError:
+        is_denied_by_all = isinstance(error, AccessDenied) and {attempt.code for attempt in self.failed_attempts} == {
+            error.code
+        }
+        is_one_address = len({attempt.endpoint for attempt in self.failed_attempts}) == 1
         if is_one_address or isinstance(error, SnapshotDamaged) or is_denied_by_all:
             return error
         return NoUsableMember(
-            f"{len(self.failed)} members failed to serve a snapshot "
-            f"({'; '.join(f'{attempt.member}: {attempt.reason}' for attempt in self.failed)})",
-            subject=self.ports.archive.cluster,
+            f"{len(self.failed_attempts)} members failed to serve a snapshot "
+            f"({'; '.join(f'{attempt.member}: {attempt.reason}' for attempt in self.failed_attempts)})",
+            subject=self.dependencies.archive.cluster,
             next_step=hint("No snapshot was stored. Check the health of the members:", ShellCommand("etcd-dr health")),
-            context={attempt.member: f"{attempt.reason} ({attempt.code})" for attempt in self.failed},
+            context={attempt.member: f"{attempt.reason} ({attempt.code})" for attempt in self.failed_attempts},
         )
 
-    def _commit(self, received: Received, member_list: MemberList | None) -> Snapshot:
-        dependencies = self.ports
-        gathered = self.gathered
+    def _commit(self, received: ReceivedSnapshot, member_list: MemberList | None) -> Snapshot:
+        dependencies = self.dependencies
+        gathered = self.companion_files
         started = dependencies.context.clock.monotonic()
         companions = None
         if gathered is not None:
@@ -405,56 +429,58 @@ class _Run:
         guarantees = dependencies.archive.store.guarantees()
         if not guarantees.put_if_absent:
             self.warnings.append(f"the store does not support conditional writes: {guarantees.detail}")
-            self.ports.archive.emit("store.unconditional_commit", level="warning", reason=guarantees.detail)
+            self.dependencies.archive.emit("store.unconditional_commit", level="warning", reason=guarantees.detail)
         snapshot = commit_snapshot(
             dependencies.archive,
             self._manifest(received, member_list, companions),
-            received.proofs,
+            received.verifications,
             confirm=self.hooks.confirm,
         )
         self.phases.append(Phase("committing", self._seconds_since(started)))
-        if (key_problem := closed_secrets(self.key_files)) is not None:
+        if (key_problem := find_key_file_problem(self.key_files)) is not None:
             self.warnings.append(hint(f"{key_problem.summary}.", key_problem.next_step))
-            self.ports.archive.emit(
+            self.dependencies.archive.emit(
                 "key_files.do_not_open", level="warning", file=key_problem.files[0], reason=key_problem.summary
             )
         manifest = snapshot.manifest
-        if not snapshot.vouching.is_enough:
-            self.warnings.append(sign_it_elsewhere(manifest.cluster, manifest.id))
+        if not snapshot.signature.is_acceptable:
+            self.warnings.append(sign_elsewhere_hint(manifest.cluster, manifest.id))
         if self.hooks.changes is not None:
-            self.hooks.changes.settle(snapshot)
+            self.hooks.changes.on_snapshot_committed(snapshot)
         if manifest.changes is not None and not manifest.changes.agrees:
             self.warnings.append(
                 f"the change log does not match this snapshot: {manifest.changes.detail}. The change log will not be "
                 f"used for point-in-time recovery after revision {manifest.changes.after}. Recording restarts from "
                 "this snapshot"
             )
-            self.ports.archive.emit(
+            self.dependencies.archive.emit(
                 "changes.differ", level="error", snapshot_id=manifest.id, reason=manifest.changes.detail
             )
-        self._report(snapshot, received.source.observed.label)
+        self._log_commit(snapshot, received.source.observed.label)
         return snapshot
 
     def _manifest(
-        self, received: Received, member_list: MemberList | None, companions: CompanionsFacts | None
+        self, received: ReceivedSnapshot, member_list: MemberList | None, companions: CompanionsFacts | None
     ) -> Manifest:
-        request = self.order
+        request = self.request
         status = received.source.status
         observed = received.source.observed
-        is_talos = platform_named(request.platform).has_machine_api
+        is_talos = get_platform(request.platform).has_machine_api
         return Manifest(
             id=str(received.snapshot_id),
-            cluster=self.ports.archive.cluster,
+            cluster=self.dependencies.archive.cluster,
             taken_at=received.snapshot_id.taken_at,
-            finished_at=self.ports.context.clock.now(),
+            finished_at=self.dependencies.context.clock.now(),
             taken_by=request.taken_by,
             tool_version=__version__,
             reason=request.reason,
-            duration_seconds=round(self._seconds_since(self.begun), 3),
+            duration_seconds=round(self._seconds_since(self.started), 3),
             source=SourceFacts(
                 kind="talos" if is_talos else "etcd",
-                cluster_id=None if is_talos else id_text(status.cluster_id),  # Talos does not report the cluster ID
-                member_id=id_text(status.member_id) if status.member_id else None,
+                cluster_id=None
+                if is_talos
+                else format_etcd_id(status.cluster_id),  # Talos does not report the cluster ID
+                member_id=format_etcd_id(status.member_id) if status.member_id else None,
                 member_name=observed.member.name if observed.member else None,
                 endpoint=observed.endpoint,
                 etcd_version=status.version or None,
@@ -473,8 +499,8 @@ class _Run:
             trailer_digest=received.checked.trailer_digest,
             stored_digest=received.stored.digest,
             stored_size_bytes=received.stored.size_bytes,
-            stages=self.ports.encoder.stages,
-            commit="conditional" if self.ports.archive.store.guarantees().put_if_absent else "unconditional",
+            stages=self.dependencies.encoder.stages,
+            commit="conditional" if self.dependencies.archive.store.guarantees().put_if_absent else "unconditional",
             fencing=request.fencing,
             is_confirmed=request.accept_new_cluster_id and SAFETY_LABEL not in request.labels,
             labels=dict(request.labels),
@@ -483,24 +509,26 @@ class _Run:
             expects=self._expectations(),
             changes=received.changes,
             usage=stored_usage(
-                received.status, stages=self.ports.encoder.stages, names_in_clear=self.ports.limits.names_in_clear
+                received.status,
+                stages=self.dependencies.encoder.stages,
+                names_in_clear=self.dependencies.limits.names_in_clear,
             ),
         )
 
     def _expectations(self) -> Expectations | None:
         """Return the environment that the snapshot needs after a restore, or None if it is unknown."""
-        if self.gathered is None:
+        if self.companion_files is None:
             return self.expects
         # Imported here so that a snapshot without companion files does not load the node models.
         from etcd_dr.workflows.nodes.compare import describe_companions  # noqa: PLC0415
 
-        nodes = describe_companions(self.gathered.files, self.ports.context)
+        nodes = describe_companions(self.companion_files.files, self.dependencies.context)
         return (self.expects or Expectations()).replace(nodes=nodes)
 
-    def _report(self, snapshot: Snapshot, member: str) -> None:
+    def _log_commit(self, snapshot: Snapshot, member: str) -> None:
         manifest = snapshot.manifest
         level = snapshot.level
-        self.ports.archive.emit(
+        self.dependencies.archive.emit(
             "snapshot.committed",
             level="error" if snapshot.is_damaged else "info",
             snapshot_id=manifest.id,
@@ -510,9 +538,11 @@ class _Run:
             stored_bytes=manifest.stored_size_bytes,
             proven=level.value if level else None,
             failed_proofs=", ".join(
-                verification.level for verification in snapshot.proofs if verification.result is ProofResult.FAILED
+                verification.level
+                for verification in snapshot.verifications
+                if verification.result is VerificationResult.FAILED
             )
             or None,
-            attempt=len(self.failed) + 1,
-            duration_seconds=round(self._seconds_since(self.begun), 3),
+            attempt=len(self.failed_attempts) + 1,
+            duration_seconds=round(self._seconds_since(self.started), 3),
         )

@@ -6,12 +6,12 @@ from concurrent.futures import ThreadPoolExecutor
 
 from etcd_dr.domain.retention.undelete import UndeletePlan, plan_undelete
 from etcd_dr.domain.snapshots.hidden import HiddenObject
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 from etcd_dr.errors import StoreDenied, StoreError, StoreUnreachable
 from etcd_dr.ports.object_store import BucketStore
 from etcd_dr.workflows.archive import Archive
 from etcd_dr.workflows.changes.read import list_changes
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 _PARALLEL_REQUESTS = 4
 _ERROR_TYPES: dict[str, type[StoreError]] = {StoreDenied.code: StoreDenied, StoreUnreachable.code: StoreUnreachable}
@@ -25,15 +25,15 @@ def prepare_undelete(archive: Archive) -> UndeletePlan | None:
     bucket = archive.store
     if not isinstance(bucket, BucketStore) or bucket.is_versioned() is False:
         return None
-    catalogue = read_catalogue(archive)
-    if (failure := catalogue.hidden_check_failure) is not None:
+    catalog = read_catalog(archive)
+    if (failure := catalog.hidden_check_failure) is not None:
         raise _ERROR_TYPES.get(failure.error_code, StoreError)(
             f"cannot list object versions: {failure.reason}",
             subject=archive.store.url(archive.layout.root),
             next_step=failure.next_step,
         )
     hidden_objects = list(bucket.list_hidden(archive.layout.root))
-    return plan_undelete(archive.layout, catalogue, hidden_objects, list_changes(archive))
+    return plan_undelete(archive.layout, catalog, hidden_objects, list_changes(archive))
 
 
 def undelete(archive: Archive, plan: UndeletePlan) -> None:
@@ -64,7 +64,7 @@ def _raise_if_still_hidden(archive: Archive, bucket: BucketStore, plan: Undelete
     remaining = [hidden.key for hidden in bucket.list_hidden(archive.layout.root) if hidden.key in planned_keys]
     if remaining:
         raise StoreError(
-            f"delete markers still hide {len(remaining)} of {count(len(planned_keys), 'object')}, "
+            f"delete markers still hide {len(remaining)} of {format_count(len(planned_keys), 'object')}, "
             f"such as {remaining[0]}",
             subject=archive.store.url(archive.layout.root),
             next_step="Stop any client that is still deleting objects, then run the command again. If the store keeps "

@@ -16,12 +16,17 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Protocol
 
-from etcd_dr.domain.cluster import parse_id_text
+from etcd_dr.domain.cluster import parse_etcd_id
 from etcd_dr.domain.database import DatabaseStatus
 from etcd_dr.domain.snapshots.limits import SnapshotLimits
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial, Manifest
-from etcd_dr.domain.snapshots.proof import Proof, ProofLevel, ProofOrigin, ProofResult
 from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import (
+    Verification,
+    VerificationLevel,
+    VerificationOrigin,
+    VerificationResult,
+)
 from etcd_dr.errors import (
     DecryptionFailed,
     EtcdDrError,
@@ -31,17 +36,17 @@ from etcd_dr.errors import (
     UnsupportedFormat,
 )
 from etcd_dr.ports.etcd import EtcdConnector, EtcdLogin
-from etcd_dr.ports.machine import ScratchSpace
+from etcd_dr.ports.files import ScratchSpace
 from etcd_dr.workflows.companions import check_companions
 from etcd_dr.workflows.health.observe_members import observe_members
-from etcd_dr.workflows.snapshots.commit import database_facts, record_proofs
-from etcd_dr.workflows.snapshots.database import PlainFile, prove_consistent, prove_intact
+from etcd_dr.workflows.snapshots.commit import database_facts, record_verifications
+from etcd_dr.workflows.snapshots.database import PlainFile, verify_consistent, verify_intact
 from etcd_dr.workflows.snapshots.expectations import find_expectations
 from etcd_dr.workflows.snapshots.key_files import KeyFileDependencies, try_stored_key_files
-from etcd_dr.workflows.transfer import Decoded, StoredAnswer, decode_stored, read_back, unreadable
+from etcd_dr.workflows.transfer import DecodedSnapshot, ReadBackResult, decode_stored, read_back, read_error_result
 
 if TYPE_CHECKING:  # this module loads numpy
-    from etcd_dr.workflows.changes.build import ProvenChanges
+    from etcd_dr.workflows.changes.build import ChangeLogVerification
 
 _SAME_IN_FILE_AND_MANIFEST = ("revision", "compact_revision", "status_hash", "live_keys", "all_records", "size_bytes")
 
@@ -63,10 +68,10 @@ class VerifyDependencies(KeyFileDependencies, Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class NotMade:
+class SkippedVerification:
     """A verification level that was requested but could not run."""
 
-    level: ProofLevel
+    level: VerificationLevel
     code: str
     reason: str
 
@@ -84,88 +89,88 @@ class VerifyOutcome:
     """
 
     snapshot: Snapshot
-    proofs: tuple[Proof, ...]
-    not_made: tuple[NotMade, ...]
+    verifications: tuple[Verification, ...]
+    skipped: tuple[SkippedVerification, ...]
     duration_seconds: float
-    refusal: StoreError | None = None
-    companions: StoredAnswer | None = None
+    store_error: StoreError | None = None
+    companions: ReadBackResult | None = None
     key_files: tuple[KeyFileTrial, ...] = ()
-    changes: ProvenChanges | None = None
+    changes: ChangeLogVerification | None = None
     """The result of `verify_changes`, or None if the change log was not checked."""
 
     @property
-    def not_recorded(self) -> str | None:
+    def store_error_message(self) -> str | None:
         """The error message if the verifications could not be stored, or None otherwise."""
-        return str(self.refusal) if self.refusal is not None else None
+        return str(self.store_error) if self.store_error is not None else None
 
     @property
     def has_damaged_companions(self) -> bool:
         """Whether the companion files are damaged. The database itself may still be intact."""
-        return self.companions is not None and self.companions.result is ProofResult.FAILED
+        return self.companions is not None and self.companions.result is VerificationResult.FAILED
 
     @property
     def has_wrong_changes(self) -> bool:
         """Whether the change log fails to reproduce this snapshot. The snapshot itself may still be intact."""
-        return self.changes is not None and self.changes.result is ProofResult.FAILED
+        return self.changes is not None and self.changes.result is VerificationResult.FAILED
 
     @property
     def is_damaged(self) -> bool:
-        return any(verification.result is ProofResult.FAILED for verification in self.proofs)
+        return any(verification.result is VerificationResult.FAILED for verification in self.verifications)
 
 
 def verify_snapshot(
-    snapshot: Snapshot, *, up_to: ProofLevel, ports: VerifyDependencies, record: bool = True
+    snapshot: Snapshot, *, up_to: VerificationLevel, dependencies: VerifyDependencies, record: bool = True
 ) -> VerifyOutcome:
     """Verify a snapshot up to the given level (`stored`, `intact` or `consistent`).
 
     If `record` is set, conclusive results are written to the store, and a failed write is reported in the outcome.
     Raises LocalStorageFull, ConfigError or Cancelled.
     """
-    return _Verification(snapshot, up_to, ports).carry_out(record=record)
+    return _VerificationRun(snapshot, up_to, dependencies).run(record=record)
 
 
 @dataclass(slots=True)
-class _Verification:
+class _VerificationRun:
     snapshot: Snapshot
-    up_to: ProofLevel
-    ports: VerifyDependencies
-    proofs: list[Proof] = field(default_factory=list)
-    not_made: list[NotMade] = field(default_factory=list)
+    up_to: VerificationLevel
+    dependencies: VerifyDependencies
+    verifications: list[Verification] = field(default_factory=list)
+    skipped: list[SkippedVerification] = field(default_factory=list)
     key_files: tuple[KeyFileTrial, ...] | None = None
 
-    def carry_out(self, *, record: bool) -> VerifyOutcome:
-        clock = self.ports.context.clock
+    def run(self, *, record: bool) -> VerifyOutcome:
+        clock = self.dependencies.context.clock
         started = clock.monotonic()
-        if self.up_to is ProofLevel.STORED:
-            self._prove_stored(self._read_back())
+        if self.up_to is VerificationLevel.STORED:
+            self._add_stored_result(self._read_back())
         else:
-            self._open_and_prove()
+            self._decode_and_verify()
         facts = self.manifest.companions
         companions = None
         store_error = None
         if facts is not None:  # companion files are checked, but do not affect the database's verification
-            companions = check_companions(self.ports.archive, self.snapshot.id, facts)
+            companions = check_companions(self.dependencies.archive, self.snapshot.id, facts)
         if record:
-            store_error = record_proofs(self.ports.archive, self.snapshot.id, self.proofs)
+            store_error = record_verifications(self.dependencies.archive, self.snapshot.id, self.verifications)
         outcome = VerifyOutcome(
-            snapshot=self.snapshot.with_records(proofs=(*self.snapshot.proofs, *self.proofs)),
-            proofs=tuple(self.proofs),
-            not_made=tuple(self.not_made),
-            refusal=store_error,
+            snapshot=self.snapshot.with_records(verifications=(*self.snapshot.verifications, *self.verifications)),
+            verifications=tuple(self.verifications),
+            skipped=tuple(self.skipped),
+            store_error=store_error,
             duration_seconds=clock.monotonic() - started,
             companions=companions,
             key_files=self.manifest.key_files if self.key_files is None else self.key_files,
         )
-        self._report(outcome)
+        self._log_outcome(outcome)
         return outcome
 
     @property
     def manifest(self) -> Manifest:
         return self.snapshot.manifest
 
-    def _open_and_prove(self) -> None:
+    def _decode_and_verify(self) -> None:
         """Decode the snapshot to a scratch file and verify it. If it cannot be decoded, check only the stored bytes."""
-        dependencies = self.ports
+        dependencies = self.dependencies
         manifest = self.manifest
         with dependencies.scratch.create(expected_bytes=manifest.database.size_bytes) as scratch:
             try:
@@ -174,74 +179,81 @@ class _Verification:
                         dependencies.archive, manifest, scratch.append, decoder=dependencies.decoder
                     )
             except (IdentityMissing, DecryptionFailed, UnsupportedFormat) as error:
-                self._prove_stored(self._read_back())
-                self._leave_out(error)
+                self._add_stored_result(self._read_back())
+                self._skip_higher_levels(error)
                 return
             except StoreError as error:
-                self._prove_stored(unreadable(error))
-                self._leave_out(error)
+                self._add_stored_result(read_error_result(error))
+                self._skip_higher_levels(error)
                 return
-            self._prove_stored(decoded.stored)
-            if decoded.stored.result is not ProofResult.PASSED:
+            self._add_stored_result(decoded.stored)
+            if decoded.stored.result is not VerificationResult.PASSED:
                 reason = "the stored data does not match the manifest"
-                self._leave_out(SnapshotDamaged(reason, subject=decoded.subject))
+                self._skip_higher_levels(SnapshotDamaged(reason, subject=decoded.subject))
                 return
             file = PlainFile(
-                scratch.path, manifest.plain_digest, ProofOrigin.STORED_OBJECT, stored_digest=manifest.stored_digest
+                scratch.path,
+                manifest.plain_digest,
+                VerificationOrigin.STORED_OBJECT,
+                stored_digest=manifest.stored_digest,
             )
-            status = self._prove_intact(file, decoded)
+            status = self._verify_intact(file, decoded)
             if status is not None:
-                self._keep_expectations(scratch.path)
-                self.key_files = try_stored_key_files(scratch.path, manifest, ports=dependencies)
-            if status is not None and self.up_to is ProofLevel.CONSISTENT:
-                self._prove_consistent(file, status)
+                self._add_expectations(scratch.path)
+                self.key_files = try_stored_key_files(scratch.path, manifest, dependencies=dependencies)
+            if status is not None and self.up_to is VerificationLevel.CONSISTENT:
+                self._verify_consistent(file, status)
 
-    def _keep_expectations(self, plain: Path) -> None:
+    def _add_expectations(self, plain: Path) -> None:
         """Add the snapshot's expected environment to the latest verification if it differs from the manifest.
 
         Every verification repeats this data, because the catalog reads only the newest verification of each level.
         """
-        dependencies = self.ports
+        dependencies = self.dependencies
         known = self.snapshot.expects
         expectations = find_expectations(
             plain, cluster=self.manifest.cluster, login=dependencies.login, context=dependencies.context, known=known
         )
         if expectations != self.manifest.expects:
-            self.proofs[-1] = self.proofs[-1].replace(expects=expectations)
+            self.verifications[-1] = self.verifications[-1].replace(expects=expectations)
 
-    def _read_back(self) -> StoredAnswer:
+    def _read_back(self) -> ReadBackResult:
         manifest = self.manifest
-        archive = self.ports.archive
+        archive = self.dependencies.archive
         key = archive.layout.data(self.snapshot.id)
         size_bytes = manifest.stored_size_bytes
         with archive.context.phase("reading", total_bytes=size_bytes):
-            return read_back(archive, key, digest=manifest.stored_digest, size_bytes=size_bytes, is_shown=True)
+            return read_back(archive, key, digest=manifest.stored_digest, size_bytes=size_bytes, report_progress=True)
 
-    def _prove_stored(self, check: StoredAnswer) -> None:
-        self.proofs.append(check.as_proof(at=self.ports.context.clock.now(), plain_digest=self.manifest.plain_digest))
+    def _add_stored_result(self, check: ReadBackResult) -> None:
+        self.verifications.append(
+            check.to_verification(at=self.dependencies.context.clock.now(), plain_digest=self.manifest.plain_digest)
+        )
 
-    def _prove_intact(self, file: PlainFile, decoded: Decoded) -> DatabaseStatus | None:
+    def _verify_intact(self, file: PlainFile, decoded: DecodedSnapshot) -> DatabaseStatus | None:
         """Add the `intact` verification. Return the database's status if it passed, or None otherwise."""
         trailer_verified = self.manifest.trailer_digest is None
-        verification, status = prove_intact(file, trailer_verified=trailer_verified, context=self.ports.context)
+        verification, status = verify_intact(file, trailer_verified=trailer_verified, context=self.dependencies.context)
         problem = decoded.problem(self.manifest)
         contradictions = _contradictions(status, self.manifest, decoded.plain_bytes) if status else ()
         if problem is not None:
-            verification = _failed(verification, problem.message, ("plain.digest",))
+            verification = _mark_failed(verification, problem.message, ("plain.digest",))
         elif contradictions:
             detail = f"the database does not match its manifest: {'; '.join(contradictions)}"
-            verification = _failed(verification, detail, contradictions)
-        self.proofs.append(verification)
+            verification = _mark_failed(verification, detail, contradictions)
+        self.verifications.append(verification)
         return status if verification.passed else None
 
-    def _prove_consistent(self, file: PlainFile, status: DatabaseStatus) -> None:
-        dependencies = self.ports
+    def _verify_consistent(self, file: PlainFile, status: DatabaseStatus) -> None:
+        dependencies = self.dependencies
         source = self.manifest.source
         if dependencies.etcd is None:
-            self.not_made.append(NotMade(ProofLevel.CONSISTENT, "etcd.none", "no etcd endpoints were specified"))
+            self.skipped.append(
+                SkippedVerification(VerificationLevel.CONSISTENT, "etcd.none", "no etcd endpoints were specified")
+            )
             return
         with observe_members(dependencies.etcd, deadline=dependencies.limits.call_deadline) as live:
-            cluster_id = parse_id_text(source.cluster_id)
+            cluster_id = parse_etcd_id(source.cluster_id)
             if cluster_id is None or cluster_id not in live.cluster_ids:
                 code = "etcd.foreign_cluster"
                 reason = (
@@ -257,34 +269,36 @@ class _Verification:
                     failure = rejecting_member.failure
                     code = failure.code
                     reason = f"{rejecting_member.label} {failure.what_it_does}: {failure.message}"
-                self.not_made.append(NotMade(ProofLevel.CONSISTENT, code, reason))
+                self.skipped.append(SkippedVerification(VerificationLevel.CONSISTENT, code, reason))
                 return
-            verification = prove_consistent(
+            verification = verify_consistent(
                 file,
                 status,
                 live,
                 cluster_id=cluster_id,
-                source_id=parse_id_text(source.member_id),
+                source_id=parse_etcd_id(source.member_id),
                 limits=dependencies.limits,
                 context=dependencies.context,
             )
-        self.proofs.append(verification)
+        self.verifications.append(verification)
 
-    def _leave_out(self, error: EtcdDrError) -> None:
+    def _skip_higher_levels(self, error: EtcdDrError) -> None:
         """Mark the requested levels above `stored` as skipped because of `error`."""
-        levels = [level for level in ProofLevel if ProofLevel.INTACT.rank <= level.rank <= self.up_to.rank]
-        self.not_made += [NotMade(level, error.code, error.message) for level in levels]
+        levels = [
+            level for level in VerificationLevel if VerificationLevel.INTACT.rank <= level.rank <= self.up_to.rank
+        ]
+        self.skipped += [SkippedVerification(level, error.code, error.message) for level in levels]
 
-    def _report(self, outcome: VerifyOutcome) -> None:
-        results = {verification.level.value: verification.result.value for verification in outcome.proofs}
-        self.ports.archive.emit(
+    def _log_outcome(self, outcome: VerifyOutcome) -> None:
+        results = {verification.level.value: verification.result.value for verification in outcome.verifications}
+        self.dependencies.archive.emit(
             "snapshot.verified",
             level="error" if outcome.is_damaged else "info",
             snapshot_id=str(self.snapshot.id),
             bytes=self.manifest.stored_size_bytes,
             duration_seconds=round(outcome.duration_seconds, 3),
             **results,
-            **{skipped.level.value: f"not made: {skipped.code}" for skipped in outcome.not_made},
+            **{skipped.level.value: f"not made: {skipped.code}" for skipped in outcome.skipped},
         )
 
 
@@ -298,5 +312,7 @@ def _contradictions(status: DatabaseStatus, manifest: Manifest, plain_bytes: int
     )
 
 
-def _failed(verification: Proof, detail: str, findings: tuple[str, ...]) -> Proof:
-    return verification.replace(result=ProofResult.FAILED, detail=detail, findings=(*findings, *verification.findings))
+def _mark_failed(verification: Verification, detail: str, findings: tuple[str, ...]) -> Verification:
+    return verification.replace(
+        result=VerificationResult.FAILED, detail=detail, findings=(*findings, *verification.findings)
+    )

@@ -67,9 +67,12 @@ def many(count: int = 200) -> Iterator[bytes]:
 
 @pytest.mark.parametrize("recipient", [bech32("age1yubikey", bytes(33)), POST_QUANTUM])
 def test_missing_age_is_named_also_when_the_operator_tries_it_out_at_its_start(recipient: str) -> None:
-    EnvelopeEncoder(recipients=parse_recipients([str(pyrage.x25519.Identity.generate().to_public())])).try_out()
+    EnvelopeEncoder(recipients=parse_recipients([str(pyrage.x25519.Identity.generate().to_public())])).check_tools()
 
-    for use in (lambda: encrypt(recipient, many()), EnvelopeEncoder(recipients=parse_recipients([recipient])).try_out):
+    for use in (
+        lambda: encrypt(recipient, many()),
+        EnvelopeEncoder(recipients=parse_recipients([recipient])).check_tools,
+    ):
         with pytest.raises(ToolMissing) as missing:
             use()
         assert (missing.value.subject, "tools.directories" in missing.value.next_step) == ("age", True)

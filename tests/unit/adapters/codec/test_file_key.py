@@ -41,7 +41,7 @@ def split(plaintext):
 
 
 def decrypt_as_job(body, key):
-    return b"".join(file_key.decrypted(iter([body]), key, subject="snapshot"))
+    return b"".join(file_key.decrypt(iter([body]), key, subject="snapshot"))
 
 
 def decode(body):

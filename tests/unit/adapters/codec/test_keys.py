@@ -21,7 +21,7 @@ from cryptography.hazmat.primitives.serialization import (
 from etcd_dr.adapters.codec import parse_recipients, read_identity_files, read_recipients_files
 from etcd_dr.adapters.identity_files import known_keys
 from etcd_dr.config.model import EncryptionSection
-from etcd_dr.domain.snapshots.keys import NO_KEYS, KeysAtHand
+from etcd_dr.domain.snapshots.keys import NO_KEYS, AvailableKeys
 from etcd_dr.errors import EtcdDrError, FileUnreadable, RecipientInvalid
 from real.peers.age_plugin import bech32, install
 from rows import rows
@@ -45,7 +45,7 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "keys.txt"
 
 
-def told(file: Path) -> KeysAtHand:
+def told(file: Path) -> AvailableKeys:
     return known_keys(EncryptionSection(identity_files=(file,)))
 
 
@@ -84,7 +84,7 @@ def test_files_hold_several_keys_with_comments_also_from_windows(file: Path, enc
         f"AgeIdentity(recipient='{each}')" for each in PUBLIC
     ]
     assert [each.text for each in read_recipients_files([recipients])] == PUBLIC
-    assert encoding != "utf-8" or (told(file).recipients, told(file).untold) == (set(PUBLIC), ())
+    assert encoding != "utf-8" or (told(file).recipients, told(file).opaque_identities) == (set(PUBLIC), ())
 
 
 @pytest.mark.parametrize(
@@ -143,7 +143,7 @@ def test_what_is_no_identity_file_is_named_without_its_content(file: Path, body:
 
     said = everything_said(caught.value)
     assert (caught.value.subject, words in said, "s3cr3t" in said) == (f"{file}{place}", True, False)
-    assert (told(file).recipients, told(file).untold) == (frozenset(), (str(file),))
+    assert (told(file).recipients, told(file).opaque_identities) == (frozenset(), (str(file),))
 
 
 def test_missing_file_is_no_empty_set_of_keys_and_an_empty_one_encrypts_to_nobody(file: Path) -> None:

@@ -11,7 +11,7 @@ import pytest
 from cryptography.hazmat.primitives import serialization as pem
 
 from etcd_dr.adapters.connections import (
-    HeldFile,
+    InMemoryFile,
     TlsMaterial,
     openssl_hint,
     parse_endpoint,
@@ -20,7 +20,7 @@ from etcd_dr.adapters.connections import (
 )
 from etcd_dr.adapters.etcd.login import ConfiguredLogin
 from etcd_dr.adapters.local_cluster.certificates import TlsFiles
-from etcd_dr.domain.auth_users import HASH_BYTES
+from etcd_dr.domain.auth_users import BCRYPT_HASH_BYTES
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import hint_commands
 from fakes.etcd_section import authority_in, etcd_section
@@ -159,28 +159,30 @@ def login(tmp_path: Path, password: str) -> ConfiguredLogin:
 def test_new_hash_is_one_of_etcds_and_opens_with_its_password_alone(tmp_path: Path) -> None:
     password = "pässword" + "long" * 30  # more than bcrypt takes
 
-    hashed = login(tmp_path, password).hashed()
+    hashed = login(tmp_path, password).hash_password()
 
-    assert (len(hashed), hashed[:7]) == (HASH_BYTES, b"$2a$10$")
-    assert login(tmp_path, password).fits(hashed)
-    assert not login(tmp_path, "another").fits(hashed)
+    assert (len(hashed), hashed[:7]) == (BCRYPT_HASH_BYTES, b"$2a$10$")
+    assert login(tmp_path, password).matches_hash(hashed)
+    assert not login(tmp_path, "another").matches_hash(hashed)
 
 
 def test_what_is_no_hash_or_would_take_days_fits_nothing(tmp_path: Path) -> None:
-    assert not any(map(login(tmp_path, "x").fits, (b"", b"no hash", b"$2a$31$" + b"." * 53, b"$2a$10$" + b"!" * 53)))
+    assert not any(
+        map(login(tmp_path, "x").matches_hash, (b"", b"no hash", b"$2a$31$" + b"." * 53, b"$2a$10$" + b"!" * 53))
+    )
 
 
 def test_user_without_a_password_file_is_named() -> None:
-    assert "root" in str(complaint(ConfiguredLogin(etcd_section(["https://m1:2379"], username="root")).hashed))
+    assert "root" in str(complaint(ConfiguredLogin(etcd_section(["https://m1:2379"], username="root")).hash_password))
 
 
 @pytest.mark.parametrize(
     ("path", "sentence", "command"),
     [
         (Path("/pki/my ca.crt"), "Inspect the file:", "openssl x509 -in '/pki/my ca.crt'"),
-        (HeldFile("cp1:/pki/ca.crt"), "Inspect the file on cp1:", "openssl x509 -in /pki/ca.crt"),
+        (InMemoryFile("cp1:/pki/ca.crt"), "Inspect the file on cp1:", "openssl x509 -in /pki/ca.crt"),
         (
-            HeldFile("secret/shop/tls[ca]"),
+            InMemoryFile("secret/shop/tls[ca]"),
             "Inspect the file:",
             "kubectl -n shop get secret tls -o 'jsonpath={.data.ca}' | base64 -d | openssl x509",
         ),

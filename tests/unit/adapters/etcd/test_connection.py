@@ -20,9 +20,9 @@ import pytest
 
 from etcd_dr.adapters.connections import parse_endpoint
 from etcd_dr.adapters.etcd.client import GrpcEtcdMember
-from etcd_dr.adapters.etcd.connection import MAX_MESSAGE_BYTES, Dialler, MemberConnection, open_channel
+from etcd_dr.adapters.etcd.connection import MAX_MESSAGE_BYTES, ChannelDialer, MemberConnection, open_channel
 from etcd_dr.adapters.etcd.proto import rpc_pb2
-from etcd_dr.adapters.etcd.snapshot_stream import Watchdog
+from etcd_dr.adapters.etcd.snapshot_stream import StallWatchdog
 from etcd_dr.errors import AccessDenied, Cancelled, EtcdError, MemberTimeout, MemberUnreachable, StreamBroken
 from etcd_dr.ports.etcd import SnapshotChunk
 from fakes.balancer import DOWN, Balancer
@@ -103,7 +103,7 @@ def test_other_connections_begin_beside_one_that_is_never_answered(member: Membe
     places = (parse_endpoint(f"http://127.0.0.1:{ports[way]}") for way in ways)
     channels = (open_channel(place, None, None, HOUR, MAX_MESSAGE_BYTES) for place in places)
 
-    with closing(Dialler(channels.__next__, dial_seconds=0.1, monotonic=time.monotonic)) as dialler:
+    with closing(ChannelDialer(channels.__next__, dial_seconds=0.1, monotonic=time.monotonic)) as dialler:
         assert dialler.dial(HOUR).calls["Status"](rpc_pb2.StatusRequest()).version == "3.5.30"
 
 
@@ -117,7 +117,7 @@ def test_single_member_that_is_down_is_told_without_a_wait(member: Member) -> No
 def test_deadline_holds_while_another_thread_looks_for_a_connection(member: Member) -> None:
     connection = member.connect()
 
-    with connection._connection._dialling, pytest.raises(MemberTimeout) as caught:
+    with connection._connection._dial_lock, pytest.raises(MemberTimeout) as caught:
         connection.status(deadline=0.01)
 
     assert caught.value.context["reason"] == "deadline"
@@ -224,7 +224,7 @@ def test_wait_in_the_middle_of_a_stream_is_ended(member: Member, happens: Any, k
 
     with connection.snapshot(stall_deadline=0.05, total_deadline=HOUR) as stream, ThreadPoolExecutor() as reader:
         next(chunks := iter(stream))
-        assert stream._watchdog._expecting_since is None, "an upload that waits for its store is no stalled member"
+        assert stream._watchdog._armed_at is None, "an upload that waits for its store is no stalled member"
         rest = reader.submit(list, chunks)
         happens(member, connection, stream)
         error: Any = rest.exception()
@@ -262,13 +262,13 @@ def test_stale_token_is_renewed_once(member: Member) -> None:
 
 def test_watchdog_counts_only_while_something_is_expected() -> None:
     clock, waited, barks = FakeClock(), [], []
-    watchdog = Watchdog(stall_seconds=10, on_stall=lambda: barks.append(sum(waited)), monotonic=clock.monotonic)
+    watchdog = StallWatchdog(stall_seconds=10, on_stall=lambda: barks.append(sum(waited)), monotonic=clock.monotonic)
     watchdog.stop()  # a stream that was never read has one too
 
     def wait(seconds: float) -> None:
         waited.append(seconds)
         if len(waited) == 3:
-            watchdog.expect()
+            watchdog.arm()
         clock.advance(seconds - 4 * (len(waited) == 3))
 
     watchdog._stopped = SimpleNamespace(wait=wait)

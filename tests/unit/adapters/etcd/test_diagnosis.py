@@ -17,11 +17,11 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives import serialization as pem
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519
 
-from etcd_dr.adapters.connections import accepting_context, parse_endpoint, read_tls_material
+from etcd_dr.adapters.connections import create_unverified_context, parse_endpoint, read_tls_material
 from etcd_dr.adapters.etcd.diagnosis import explain_connection
 from etcd_dr.adapters.etcd.relay import TlsRelay
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
-from etcd_dr.adapters.local_listeners import _is_here
+from etcd_dr.adapters.local_listeners import _is_local_host
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.domain.members.observation import CertificateRole
 from etcd_dr.errors import Failure, MemberTimeout, MemberUnreachable, TlsRefused
@@ -112,7 +112,7 @@ def test_member_that_is_not_there_is_unreachable(authority: LocalAuthority, monk
     probe = HttpMemberProbe(etcd_section([url := "https://etcd-0.invalid:2379"]), clock=FakeClock())
     failure = probe.certificate(url, role=CertificateRole.SERVER, deadline=120).failure
     assert (failure.code, "cannot resolve host etcd-0.invalid" in failure.message) == (MemberUnreachable.code, True)
-    assert not _is_here("etcd-0.invalid")
+    assert not _is_local_host("etcd-0.invalid")
 
 
 def test_web_server_is_no_etcd_and_no_server_of_tls(authority: LocalAuthority) -> None:
@@ -177,7 +177,7 @@ def test_relay_to_an_unchecked_member_lets_no_other_process_in() -> None:
     with socket.create_server(("127.0.0.1", 0)) as member:
         member.setblocking(False)
         endpoint = parse_endpoint(f"https://127.0.0.1:{member.getsockname()[1]}")
-        with closing(TlsRelay(endpoint, accepting_context(), dial_seconds=30)) as relay:
+        with closing(TlsRelay(endpoint, create_unverified_context(), dial_seconds=30)) as relay:
             assert subprocess.check_output([sys.executable, "-c", COME_IN, relay.listen().partition(":")[2]]) == b"0\n"
 
         with pytest.raises(BlockingIOError):

@@ -5,7 +5,13 @@ from __future__ import annotations
 import grpc
 import pytest
 
-from etcd_dr.adapters.etcd.failures import broken_stream, is_auth_off, is_connection_failure, is_stale_token, translate
+from etcd_dr.adapters.etcd.failures import (
+    broken_stream_error,
+    is_auth_disabled,
+    is_connection_failure,
+    is_stale_token,
+    translate,
+)
 from etcd_dr.errors import (
     AccessDenied,
     EtcdError,
@@ -120,7 +126,7 @@ def test_expired_certificate_is_reported_in_the_context(response: str, is_expire
 
 @pytest.mark.parametrize("said", BROKEN)
 def test_streams_that_break_say_how_far_they_came_and_what_failed(said: str) -> None:
-    error = broken_stream(Failure(said), endpoint=ENDPOINT, received_bytes=4096, seconds=60)
+    error = broken_stream_error(Failure(said), endpoint=ENDPOINT, received_bytes=4096, seconds=60)
 
     assert (type(error), error.context["received_bytes"]) == (BROKEN[said], 4096)
 
@@ -136,4 +142,4 @@ def test_tokens_are_renewed_for_the_two_sentences_that_it_cures() -> None:
     assert is_stale_token(Failure("UNAUTHENTICATED etcdserver: invalid auth token"))
     assert is_stale_token(Failure("INVALID_ARGUMENT etcdserver: revision of auth store is old"))
     assert not is_stale_token(Failure("PERMISSION_DENIED etcdserver: permission denied"))
-    assert is_auth_off(Failure("FAILED_PRECONDITION etcdserver: authentication is not enabled"))
+    assert is_auth_disabled(Failure("FAILED_PRECONDITION etcdserver: authentication is not enabled"))

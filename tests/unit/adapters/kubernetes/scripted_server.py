@@ -18,7 +18,7 @@ from typing import Any
 from kubernetes.client import Configuration
 
 from etcd_dr.adapters.kubernetes.api import KubernetesApi
-from etcd_dr.adapters.kubernetes.transport import Login
+from etcd_dr.adapters.kubernetes.transport import KubernetesLogin
 from fakes.loopback import Http, listening
 
 
@@ -58,7 +58,7 @@ class ScriptedServer(ExitStack):
     def api(self, renew_token: Callable[[Configuration], None] | None = None, **more: Any) -> KubernetesApi:
         configuration = Configuration(**{"host": self.url, **more})
         configuration.refresh_api_key_hook = renew_token
-        return KubernetesApi(Login(configuration), namespace="default")
+        return KubernetesApi(KubernetesLogin(configuration), namespace="default")
 
     @property
     def calls(self) -> list[str]:

@@ -14,7 +14,7 @@ import pytest
 from kubernetes.client import Configuration
 from kubernetes.config import ConfigException
 
-from etcd_dr.adapters.kubernetes.api import CallLimits, WatchEvent, from_answer
+from etcd_dr.adapters.kubernetes.api import CallLimits, WatchEvent, error_from_response
 from etcd_dr.errors import (
     ApiDenied,
     ApiSlow,
@@ -111,7 +111,9 @@ KINDS = {
 
 @pytest.mark.parametrize(("kind", "status"), [(kind, status) for kind in KINDS for status in KINDS[kind]])
 def test_each_status_has_its_kind_and_keeps_the_apis_words(kind: type[KubernetesError], status: int) -> None:
-    error = from_answer(status, b'{"reason": "Because", "message": "it is so"}', call="GET /x", subject="https://api")
+    error = error_from_response(
+        status, b'{"reason": "Because", "message": "it is so"}', call="GET /x", subject="https://api"
+    )
 
     assert (type(error), error.message, error.context["reason"]) == (kind, "GET /x: it is so", "Because")
     assert error.next_step
@@ -121,7 +123,7 @@ def test_what_stands_before_the_api_may_say_anything_and_is_told_by_its_title() 
     page = b"<html>\n<head><title> 502 Bad Gateway </title></head><body>nginx</body></html>"
 
     for body in (b"", b"<html>Bad Gateway</html>", b"[1]", b"\xff\xfe", page):
-        error = from_answer(502, body, call="GET /x", subject="https://api")
+        error = error_from_response(502, body, call="GET /x", subject="https://api")
         assert (type(error), error.message[:6]) == (ApiUnreachable, "GET /x")
     assert error.message == "GET /x: 502 Bad Gateway"
 

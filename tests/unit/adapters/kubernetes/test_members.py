@@ -18,7 +18,7 @@ from websocket import ABNF, WebSocket, WebSocketException
 
 from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
-from etcd_dr.adapters.kubernetes.members import SetMembers
+from etcd_dr.adapters.kubernetes.members import StatefulSetMembers
 from etcd_dr.adapters.member_probe import HttpMemberProbe
 from etcd_dr.config.connections import EtcdInPods
 from etcd_dr.errors import ConfigError, EtcdError, MemberNotAsked, MemberUnreachable
@@ -63,7 +63,7 @@ class Api(SetDocuments):
         self.pods["etcd-0"]["status"]["conditions"] = [{"type": "Ready", "status": "True"}]
 
     def crash(self) -> None:
-        self.make_pod("etcd-0", waiting={"reason": "CrashLoopBackOff"})
+        self.make_pod("etcd-0", items={"reason": "CrashLoopBackOff"})
 
     def said(self, **more: Any) -> EtcdInPods:
         pods = {"statefulset": "shop/etcd", "kubeconfig": self.directory / "kubeconfig"}
@@ -175,7 +175,7 @@ def test_only_what_is_known_of_the_pod_counts_against_it(api: Api, orders: str, 
         member.status(deadline=3600)
 
     assert type(raised.value) is kind
-    assert HttpMemberProbe(section, clock=clock).visit(URL, deadline=3600).live.failure_code == kind.code
+    assert HttpMemberProbe(section, clock=clock).probe_http(URL, deadline=3600).live.failure_code == kind.code
 
 
 def with_tls(api: Api) -> Any:
@@ -209,7 +209,7 @@ def test_secrets_give_what_was_not_said(api: Api, container: Any, said: Any, fil
     api.keep("root", word=b"hunter2")
     api.container.update(container, env=api.container["env"] + container.get("env", []))
 
-    found = SetMembers(api.said(**said)).section()
+    found = StatefulSetMembers(api.said(**said)).section()
 
     assert f"{found.cacert} {found.cert} {found.key} {found.password_file}".replace("secret/shop/", "") == files
 
@@ -227,7 +227,7 @@ def test_service_that_all_advertise_gives_way_to_the_pods_names(api: Api) -> Non
     with_tls(api)
     api.add("--advertise-client-urls=https://localhost:2379", "--listen-client-urls=https://0.0.0.0:2479")
 
-    found = SetMembers(api.said()).section()
+    found = StatefulSetMembers(api.said()).section()
 
     assert (found.endpoints[2], found.server_name) == ("https://etcd-2.etcd.shop.svc:2479", "localhost")
 
@@ -236,7 +236,7 @@ def test_set_is_followed_and_what_was_known_holds_while_the_api_is_away(api: Api
     with_tls(api)
     api.refuse("secrets/", 403)
     now = [0.0]
-    members = SetMembers(api.said(), monotonic=lambda: now[0])
+    members = StatefulSetMembers(api.said(), monotonic=lambda: now[0])
     with pytest.raises(ConfigError, match="Secret"):
         members.section()
 
@@ -244,12 +244,12 @@ def test_set_is_followed_and_what_was_known_holds_while_the_api_is_away(api: Api
     now[0] += 60
     until(lambda: len(members.endpoints) == 5)
     api.keep("server", ca=b"rotated")
-    members.read()
+    members.refresh()
     api.secrets.clear()
-    members.read()
+    members.refresh()
     api.refuse("/", 503)
-    members.read()
+    members.refresh()
 
     assert vars(members.section().cacert) == {"body": b"rotated"}
     assert str(members.section().key) == "secret/shop/clients[its_key]"
-    assert SetMembers(api.said(endpoints=[URL])).section().endpoints == (URL,)
+    assert StatefulSetMembers(api.said(endpoints=[URL])).section().endpoints == (URL,)

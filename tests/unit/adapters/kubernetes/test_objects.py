@@ -13,7 +13,7 @@ from etcd_dr.adapters.context import CancellablePause, CancellationSwitch
 from etcd_dr.adapters.kubernetes.control_plane import KubeApiServer
 from etcd_dr.adapters.kubernetes.objects import READ_SECONDS, WRITE_SECONDS, KubernetesObjects
 from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
-from etcd_dr.domain.objects.resources import Resource
+from etcd_dr.domain.objects.resources import ApiResource
 from etcd_dr.domain.operator.requests import RequestKind
 from etcd_dr.errors import ApiSlow, Cancelled, ResourceMissing
 from fakes.clock import MORNING
@@ -22,16 +22,16 @@ from rows import rows
 from .scripted_server import BREAKS, SILENCE, Answer, Heard, ScriptedServer
 
 VERBS = ["create", "get", "list"]
-WIDGETS = Resource("example.com", "v2", "Widget", "widgets", True, frozenset(VERBS), has_status=True)
-NAMESPACES = Resource("", "v1", "Namespace", "namespaces", False, frozenset(VERBS), has_status=True)
-CONFIG_MAPS = Resource("", "v1", "ConfigMap", "configmaps", True, frozenset(VERBS))
+WIDGETS = ApiResource("example.com", "v2", "Widget", "widgets", True, frozenset(VERBS), has_status=True)
+NAMESPACES = ApiResource("", "v1", "Namespace", "namespaces", False, frozenset(VERBS), has_status=True)
+CONFIG_MAPS = ApiResource("", "v1", "ConfigMap", "configmaps", True, frozenset(VERBS))
 OLD_WIDGETS = replace(WIDGETS, version="v1")
 
 
-def aggregated(name: str, *versions: list[Resource]) -> Answer:
+def aggregated(name: str, *versions: list[ApiResource]) -> Answer:
     """Answer for one group as releases since 1.27 do."""
 
-    def row(each: Resource) -> dict[str, Any]:
+    def row(each: ApiResource) -> dict[str, Any]:
         return {
             "resource": each.plural,
             "responseKind": {"group": each.group, "version": each.version, "kind": each.kind},
@@ -45,7 +45,7 @@ def aggregated(name: str, *versions: list[Resource]) -> Answer:
     return Answer.of({"kind": "APIGroupDiscoveryList", "apiVersion": "apidiscovery.k8s.io/v2", "items": [group]})
 
 
-def one_version(*resources: Resource) -> Answer:
+def one_version(*resources: ApiResource) -> Answer:
     """Answer for one version as older releases do."""
     listed = [
         {"name": name, "kind": each.kind, "namespaced": each.is_namespaced, "verbs": VERBS}
@@ -92,7 +92,7 @@ def test_collections_are_the_same_whichever_way_they_are_told(answers: dict[str,
         resources = KubernetesObjects(server.api()).resources()
 
     assert resources.all == (NAMESPACES, CONFIG_MAPS, WIDGETS, OLD_WIDGETS)
-    assert resources.of_kind("example.com", "Widget") == WIDGETS
+    assert resources.for_kind("example.com", "Widget") == WIDGETS
 
 
 def test_collections_are_asked_for_once_and_by_one_thread() -> None:
@@ -101,7 +101,7 @@ def test_collections_are_asked_for_once_and_by_one_thread() -> None:
         objects = KubernetesObjects(server.api())
         list(pool.map(lambda _: objects.resources(), range(16)))
         assert server.calls == ["GET /api", "GET /apis"]
-        objects.resources(afresh=True)
+        objects.resources(refresh=True)
 
     assert server.calls == ["GET /api", "GET /apis"] * 2
     assert all("as=APIGroupDiscoveryList" in each.headers["Accept"] for each in server.heard)

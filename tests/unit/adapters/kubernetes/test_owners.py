@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.adapters.kubernetes.owners import find_owners
-from etcd_dr.domain.nodes.owners import refuse_unpaused, to_wake
+from etcd_dr.domain.nodes.owners import raise_if_not_paused, resume_hints
 from etcd_dr.errors import ApiDenied, OwnerActive, ResourceMissing
 from fakes.clock import MORNING
 from fakes.statefulset import Document, SetDocuments
@@ -77,11 +77,11 @@ def test_owner_is_known_and_refused_unless_paused(metadata: Document, api: Docum
     assert ", ".join(f"{each.name} {each.state}" for each in owners) == expected
     if expected.endswith(("active", "unknown")):
         with pytest.raises(OwnerActive, match="may still be active") as refused:
-            refuse_unpaused(owners, statefulset="shop/etcd")
+            raise_if_not_paused(owners, statefulset="shop/etcd")
         assert ("etcd-dr.io/paused-" in refused.value.next_step) == expected.endswith("unknown")
     else:
-        refuse_unpaused(owners, statefulset="shop/etcd")
-        assert len(to_wake(owners)) == len(owners)
+        raise_if_not_paused(owners, statefulset="shop/etcd")
+        assert len(resume_hints(owners)) == len(owners)
 
 
 @pytest.mark.parametrize("on", [{"env": [{"name": "ETCD_DISASTER_RECOVERY", "value": "yes"}]},
@@ -95,5 +95,5 @@ def test_bitnami_is_turned_off_without_a_restart_and_its_old_pods_still_count(on
     [after] = find_owners(Api(), documents.report())
 
     assert (before.state, after.state) == ("active", "unknown")
-    assert '"type":"OnDelete"' in before.pause[0]
-    assert [command.partition(" -c ")[0] for command in after.pause] == ["kubectl -n shop exec etcd-1"]
+    assert '"type":"OnDelete"' in before.pause_commands[0]
+    assert [command.partition(" -c ")[0] for command in after.pause_commands] == ["kubectl -n shop exec etcd-1"]

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from etcd_dr.adapters.kubernetes.requests import compose_request, compose_status, parse, record_name
-from etcd_dr.domain.operator.requests import Condition, RequestKind, RequestOrder, RequestPhase, RequestStatus
+from etcd_dr.adapters.kubernetes.requests import compose_request, compose_status, parse_request, record_name
+from etcd_dr.domain.operator.requests import RequestCondition, RequestKind, RequestPhase, RequestSpec, RequestStatus
 from fakes.clock import MORNING
 
 
@@ -20,7 +20,7 @@ def test_a_spec_without_our_schema_is_malformed_and_no_error() -> None:
     fields = [{"cluster": ""}, {"cluster": 7}, {"pin": "yes"}, {"note": ["x"]}, {"snapshot": 1}, *lifetimes]
 
     for spec in (None, "prod", {}, *({"cluster": "prod", **field} for field in fields)):
-        assert parse(RequestKind.SNAPSHOT, document(spec)).malformed, spec
+        assert parse_request(RequestKind.SNAPSHOT, document(spec)).malformed, spec
 
 
 def test_a_status_that_nobody_of_us_wrote_says_nothing_and_never_raises() -> None:
@@ -28,17 +28,19 @@ def test_a_status_that_nobody_of_us_wrote_says_nothing_and_never_raises() -> Non
     odd = [{"takenAt": "yesterday", "finishedAt": 4}, {"takenAt": "2026-08-20T03:00:00Z", "revision": "many"}]
 
     for status in ("done", {"phase": "Dreaming"}, {"error": "boom", "proofs": 3}, done, *(done | each for each in odd)):
-        seen = parse(RequestKind.SNAPSHOT, document({"cluster": "prod"}, status))
-        assert (seen.answer, seen.failure) == (None, None), status
+        seen = parse_request(RequestKind.SNAPSHOT, document({"cluster": "prod"}, status))
+        assert (seen.result, seen.failure) == (None, None), status
 
 
 def test_a_condition_keeps_its_time_while_it_stays() -> None:
     """`lastTransitionTime` tells when something became true, not when it was last said."""
     before = [{"type": "Accepted", "status": "True", "lastTransitionTime": "2026-08-19T00:00:00Z"}]
-    stays = Condition("Accepted", holds=True, reason="Admitted", message="still")
-    status = RequestStatus(RequestPhase.RUNNING, (stays, Condition("Failed", holds=False, reason="No", message="not")))
+    stays = RequestCondition("Accepted", holds=True, reason="Admitted", message="still")
+    status = RequestStatus(
+        RequestPhase.RUNNING, (stays, RequestCondition("Failed", holds=False, reason="No", message="not"))
+    )
 
-    composed = compose_status(RequestKind.SNAPSHOT, status, seen=(3, before), now=MORNING)
+    composed = compose_status(RequestKind.SNAPSHOT, status, observed=(3, before), now=MORNING)
 
     times = [each["lastTransitionTime"] for each in composed["conditions"]]
     assert (times, composed["observedGeneration"]) == (["2026-08-19T00:00:00Z", "2026-08-20T03:00:00Z"], 3)
@@ -46,7 +48,7 @@ def test_a_condition_keeps_its_time_while_it_stays() -> None:
 
 def test_what_a_status_no_longer_has_is_taken_away() -> None:
     """A merge patch keeps what it does not name: so everything is named."""
-    composed = compose_status(RequestKind.SNAPSHOT, RequestStatus(RequestPhase.PENDING), seen=None, now=MORNING)
+    composed = compose_status(RequestKind.SNAPSHOT, RequestStatus(RequestPhase.PENDING), observed=None, now=MORNING)
 
     assert (composed["claimedBy"], composed["snapshotID"], composed["error"]) == (None, None, None)
 
@@ -58,5 +60,5 @@ def test_names_of_records_are_names_that_the_api_takes() -> None:
 
 def test_a_wish_says_only_what_was_said() -> None:
     """Defaults are the definition's."""
-    assert compose_request(RequestOrder(RequestKind.DRILL, "prod"))["spec"] == {"cluster": "prod"}
-    assert compose_request(RequestOrder(RequestKind.DRILL, "prod_eu"))["metadata"] == {"generateName": "prod-eu-"}
+    assert compose_request(RequestSpec(RequestKind.DRILL, "prod"))["spec"] == {"cluster": "prod"}
+    assert compose_request(RequestSpec(RequestKind.DRILL, "prod_eu"))["metadata"] == {"generateName": "prod-eu-"}

@@ -24,7 +24,7 @@ from etcd_dr.adapters.kubernetes.login import open_api
 from etcd_dr.adapters.kubernetes.port_forward import PortForward
 from etcd_dr.adapters.kubernetes.statefulset import StatefulSetApi
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority, TlsFiles
-from etcd_dr.adapters.platforms.keeper import as_node_errors
+from etcd_dr.adapters.platforms.utility_pod import as_node_errors
 from etcd_dr.errors import ApiDenied, ConfigError, NodeDenied
 from fakes.loopback import Http, closed_port, listening, server_tls
 from fakes.pod_api import ServerStream
@@ -208,7 +208,9 @@ def test_invalid_proxy_url_is_a_configuration_error(cluster, url):
 def test_idle_port_forward_gets_pings(cluster, monkeypatch):
     monkeypatch.setattr(stream, "PING_SECONDS", 0.01)
     statefulset = StatefulSetApi(cluster.connect({"token": "valid"}), "etcd")
-    tunnel = PortForward(statefulset, "etcd-0", 2379, url="http://etcd-0:2379", container="etcd", is_deaf=False)
+    tunnel = PortForward(
+        statefulset, "etcd-0", 2379, url="http://etcd-0:2379", container="etcd", is_loopback_closed=False
+    )
 
     with tunnel.open(SECONDS) as connection:
         assert connection.recv(100) == b"pinged"

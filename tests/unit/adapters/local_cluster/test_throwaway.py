@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from etcd_dr.adapters.context import SystemClock
-from etcd_dr.adapters.local_cluster.single_member import ThrowawayMembers
+from etcd_dr.adapters.local_cluster.single_member import TemporaryMemberHost
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.errors import Cancelled
 from etcd_dr.ports.programs import EtcdProgram
@@ -19,7 +19,7 @@ from etcd_dr.ports.programs import EtcdProgram
 class EndlessPrograms:
     """An etcd that starts and never serves."""
 
-    places: Sequence[str] = ()
+    search_locations: Sequence[str] = ()
 
     def __init__(self, directory: Path) -> None:
         self._program = directory / "etcd"
@@ -53,7 +53,9 @@ def test_wish_to_stop_that_comes_before_the_process_ends_it(tmp_path: Path) -> N
     (tmp_path / "data" / "member" / "snap" / "db").touch()
     programs: Any = EndlessPrograms(tmp_path)
     connection: Any = Unused()
-    members = ThrowawayMembers(programs, connect=lambda _endpoint, _tls: (connection, connection), clock=SystemClock())
+    members = TemporaryMemberHost(
+        programs, connect=lambda _endpoint, _tls: (connection, connection), clock=SystemClock()
+    )
 
     with (
         pytest.raises(Cancelled),

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
-from etcd_dr.adapters.platforms.pods import PodNode, Pods
+from etcd_dr.adapters.platforms.pods import PodNode, StatefulSetControlPlane
 from etcd_dr.config.connections import PodsSection
 from fakes.pod_api import PodApi
 
@@ -37,13 +37,15 @@ def api(tmp_path: Path) -> Iterator[PodApi]:
 
 
 @pytest.fixture
-def pods(api: PodApi) -> Iterator[Pods]:
-    with closing(Pods(api.client(), PodsSection(statefulset="shop/etcd"), CancellationSwitch())) as control_plane:
+def pods(api: PodApi) -> Iterator[StatefulSetControlPlane]:
+    with closing(
+        StatefulSetControlPlane(api.client(), PodsSection(statefulset="shop/etcd"), CancellationSwitch())
+    ) as control_plane:
         yield control_plane
 
 
 @pytest.fixture
-def node(pods: Pods) -> PodNode:
+def node(pods: StatefulSetControlPlane) -> PodNode:
     return pods.nodes[1]
 
 

@@ -7,8 +7,8 @@ import pytest
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.local_cluster.certificates import LocalAuthority
 from etcd_dr.adapters.platforms.client_certificate import read_client_tls
-from etcd_dr.adapters.platforms.shell import LocalShell, Visit
-from etcd_dr.domain.nodes.discovery import ClientFiles
+from etcd_dr.adapters.platforms.shell import LocalShell, NodeSession
+from etcd_dr.domain.nodes.discovery import NodeClientFiles
 
 NOW = datetime(2026, 8, 20, tzinfo=UTC)
 
@@ -24,8 +24,8 @@ def select(tmp_path):
 
     def select(names, *, is_local=True):
         files = ("ca.crt", "client.crt", "client.key")
-        candidates = [ClientFiles(*(str(tmp_path / name / file) for file in files)) for name in names.split()]
-        visit = Visit.begin(LocalShell("cp1", place="test", cancellation=CancellationSwitch()), deadline=60)
+        candidates = [NodeClientFiles(*(str(tmp_path / name / file) for file in files)) for name in names.split()]
+        visit = NodeSession.start(LocalShell("cp1", location="test", cancellation=CancellationSwitch()), deadline=60)
         return read_client_tls(visit, candidates, is_local=is_local, now=NOW)
 
     return select

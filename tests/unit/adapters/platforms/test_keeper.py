@@ -12,10 +12,10 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.kubernetes import stream
-from etcd_dr.adapters.platforms import keeper
-from etcd_dr.adapters.platforms.pods import PodNode, Pods
-from etcd_dr.adapters.platforms.scheduling_gate import Gate
-from etcd_dr.adapters.platforms.selinux import Levels
+from etcd_dr.adapters.platforms import utility_pod
+from etcd_dr.adapters.platforms.pods import PodNode, StatefulSetControlPlane
+from etcd_dr.adapters.platforms.scheduling_gate import SchedulingGate
+from etcd_dr.adapters.platforms.selinux import SelinuxLevels
 from etcd_dr.config.connections import PodsSection
 from etcd_dr.errors import NodeDenied, NodeError, NodeFault
 from etcd_dr.hints import hint_commands
@@ -35,7 +35,9 @@ def api(tmp_path: Path) -> Iterator[PodApi]:
 
 @pytest.fixture
 def node(api: PodApi) -> Iterator[PodNode]:
-    with closing(Pods(api.client(), PodsSection(statefulset="shop/etcd"), CancellationSwitch())) as pods:
+    with closing(
+        StatefulSetControlPlane(api.client(), PodsSection(statefulset="shop/etcd"), CancellationSwitch())
+    ) as pods:
         yield pods.nodes[1]
 
 
@@ -44,7 +46,7 @@ def selinux(monkeypatch: pytest.MonkeyPatch) -> Callable[[str], None]:
     """Return a function that makes utility pods report a random level, and the given context for the volume."""
 
     def enforce(volume_context: str) -> None:
-        monkeypatch.setattr(keeper, "READ_CONTEXTS", f"echo {RANDOM_PROCESS}; echo '{volume_context}'")
+        monkeypatch.setattr(utility_pod, "READ_CONTEXTS", f"echo {RANDOM_PROCESS}; echo '{volume_context}'")
 
     return enforce
 
@@ -72,7 +74,7 @@ def test_long_script_and_unusual_arguments_arrive_unchanged(api, node, stock_pro
     script = "# padding\n" * 2000 + "printf '%s|' \"$@\"; cat"
     data = bytes(range(256)) * 8
 
-    result = node.keeper.run(script, *arguments, deadline=DEADLINE, feed=lambda write: write(data))
+    result = node.utility_shell.run(script, *arguments, deadline=DEADLINE, feed=lambda write: write(data))
 
     assert result.output == "".join(f"{argument}|" for argument in arguments).encode() + data
 
@@ -83,7 +85,7 @@ def test_silent_script_gets_pings(api, node, monkeypatch):
     api.on_ping = lambda: started.exists() and pinged.touch()
     script = ': > "$1"; until [ -e "$2" ]; do pause 0.01; done; echo finished'
 
-    result = node.keeper.run(script, str(started), str(pinged), deadline=DEADLINE)
+    result = node.utility_shell.run(script, str(started), str(pinged), deadline=DEADLINE)
 
     assert result.output == b"finished\n"
 
@@ -174,7 +176,7 @@ def test_writing_pod_shares_its_level_with_the_fetch_job_and_with_a_resumed_reco
     stop_member(api)
 
     node.set_data_aside(recovery_id="r1", deadline=DEADLINE)
-    job_template = node.keeper.twin()
+    job_template = node.utility_shell.job_pod_template()
     node.close()
     node.set_data_aside(recovery_id="r1", deadline=DEADLINE)
 
@@ -214,7 +216,7 @@ def test_stopped_member_is_recovered_if_admission_allows_no_level(api, node):
     ],
 )
 def test_only_a_private_volume_on_an_selinux_node_requires_a_level(output, required):
-    assert Levels.parse(output.encode()).required == required
+    assert SelinuxLevels.parse(output.encode()).required == required
 
 
 @pytest.mark.parametrize("has_pvc", [True, False])
@@ -241,13 +243,15 @@ def test_preflight_of_a_member_without_a_pvc_uses_a_temporary_pod_without_volume
 def test_preflight_fails_if_the_members_need_a_port_forward_that_is_denied(api, has_pvc):
     if not has_pvc:
         api.documents.lose_claim("etcd-1")
-    with closing(Pods(api.client(), PodsSection(statefulset="shop/etcd"), CancellationSwitch())) as pods:
+    with closing(
+        StatefulSetControlPlane(api.client(), PodsSection(statefulset="shop/etcd"), CancellationSwitch())
+    ) as pods:
         pods.uses_port_forward = lambda: True
-        pods.nodes[1].room(deadline=DEADLINE)
+        pods.nodes[1].free_disk_bytes(deadline=DEADLINE)
         api.forbidden_kinds.add("portforward")
 
         with pytest.raises(NodeDenied, match="portforward"):
-            pods.nodes[1].room(deadline=DEADLINE)
+            pods.nodes[1].free_disk_bytes(deadline=DEADLINE)
 
 
 def test_preflight_needs_no_port_forward_if_the_members_are_reached_directly(api, node):
@@ -268,7 +272,7 @@ def test_force_deletion_is_suggested_for_a_pod_that_does_not_terminate(api: PodA
     api.documents.pods["etcd-1"]["metadata"]["deletionTimestamp"] = "2026-08-20T03:00:00Z"
 
     with closing(api.client()) as client, pytest.raises(NodeFault) as raised:
-        Gate(client, CancellationSwitch()).stop("etcd-1", until=0)
+        SchedulingGate(client, CancellationSwitch()).stop("etcd-1", until=0)
 
     assert raised.value.context["reason"] == "deadline"
     assert hint_commands(raised.value.next_step) == ["kubectl -n shop delete pod etcd-1 --force"]

@@ -7,7 +7,12 @@ from typing import Any
 import pytest
 import yaml
 
-from etcd_dr.adapters.platforms.manifest import ManifestUnreadable, joining, program_of, read_manifest
+from etcd_dr.adapters.platforms.manifest import (
+    ManifestUnreadable,
+    container_and_program,
+    manifest_for_join,
+    read_manifest,
+)
 
 # As kubeadm 1.31 writes it, less what plays no part here.
 KUBEADM = """\
@@ -69,7 +74,9 @@ def test_directory_below_a_mount_and_a_wal_apart() -> None:
 
 def test_copy_joins_and_keeps_everything_else() -> None:
     """The flags that are added come last, where they count."""
-    copy = yaml.safe_load(joining(KUBEADM.encode(), {"cp1": ["https://10.0.0.4:2380"], "cp2": ["https://b:2380"]}))
+    copy = yaml.safe_load(
+        manifest_for_join(KUBEADM.encode(), {"cp1": ["https://10.0.0.4:2380"], "cp2": ["https://b:2380"]})
+    )
 
     original = yaml.safe_load(KUBEADM)
     command = copy["spec"]["containers"][0].pop("command")
@@ -85,7 +92,7 @@ def test_variables_are_changed_where_they_stand() -> None:
     """A flag beside them would keep etcd from starting."""
     text = changed(env=[{"name": "ETCD_INITIAL_CLUSTER_STATE", "value": "new"}])
 
-    container = yaml.safe_load(joining(text, {"cp1": ["https://a:2380"]}))["spec"]["containers"][0]
+    container = yaml.safe_load(manifest_for_join(text, {"cp1": ["https://a:2380"]}))["spec"]["containers"][0]
 
     assert container["env"] == [{"name": "ETCD_INITIAL_CLUSTER_STATE", "value": "existing"}]
     assert not any("initial-cluster-state" in word for word in container["command"])
@@ -141,4 +148,4 @@ def test_program_of_a_writer() -> None:
     """What runs as kube-apiserver on the node."""
     text = b"kind: Pod\nspec: {containers: [{name: kube-apiserver, command: [/usr/local/bin/kube-apiserver, --v=2]}]}"
 
-    assert program_of(text) == ("kube-apiserver", "kube-apiserver")
+    assert container_and_program(text) == ("kube-apiserver", "kube-apiserver")

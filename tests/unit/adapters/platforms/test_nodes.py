@@ -12,22 +12,22 @@ import pytest
 
 from etcd_dr.adapters.context import CancellationSwitch
 from etcd_dr.adapters.platforms import open_nodes
-from etcd_dr.adapters.platforms.examination import Probe
+from etcd_dr.adapters.platforms.inspection import NodeProbe
 from etcd_dr.adapters.platforms.local import local_node
 from etcd_dr.adapters.platforms.node import ShellNode
-from etcd_dr.adapters.platforms.shell import Behind, LocalShell, Visit
+from etcd_dr.adapters.platforms.shell import AfterMarkerWriter, LocalShell, NodeSession
 from etcd_dr.adapters.platforms.static_pod import StaticPodService
 from etcd_dr.config.connections import ControlPlaneSection, LocalSection, NodeSection, StaticPodSection
-from etcd_dr.domain.nodes.platforms import DrivenPlatform
+from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
 from etcd_dr.errors import NodeFault
 from fakes.clock import FakeClock
 from real.peers.node_of_files import NodeOfFiles
 from rows import rows
 
-HERE = LocalShell("m1", place="here", cancellation=CancellationSwitch())
+HERE = LocalShell("m1", location="here", cancellation=CancellationSwitch())
 
 
-@pytest.mark.parametrize("platform", sorted(set(get_args(DrivenPlatform)) - {"pods"}))
+@pytest.mark.parametrize("platform", sorted(set(get_args(ConfigurablePlatform)) - {"pods"}))
 def test_nodes_are_opened_in_the_order_of_the_configuration(platform: Any, tmp_path: Path) -> None:
     """Nothing is connected yet, so no node has to be there. Those of `pods` are the set's."""
     nodes = (NodeSection(name="cp2", address="cp2.example"), NodeSection(name="cp1"))
@@ -46,7 +46,7 @@ def test_output_begins_behind_the_mark_wherever_chunks_end(before: bytes) -> Non
     sent = before + b"begins\n\x00begins\nend"
     for size in (1, 2, 3, 5, 100):
         received: list[bytes] = []
-        behind = Behind(b"begins\n", received.append)
+        behind = AfterMarkerWriter(b"begins\n", received.append)
 
         for start in range(0, len(sent), size):
             behind(sent[start : start + size])
@@ -56,7 +56,7 @@ def test_output_begins_behind_the_mark_wherever_chunks_end(before: bytes) -> Non
 
 
 def test_nothing_comes_where_the_script_never_began() -> None:
-    Behind(b"begins\n", lambda chunk: pytest.fail("it is no output"))(b"sudo: a password is required\n")
+    AfterMarkerWriter(b"begins\n", lambda chunk: pytest.fail("it is no output"))(b"sudo: a password is required\n")
 
 
 def version_of(directory: Path, script: str) -> Callable[[], str | None]:
@@ -68,7 +68,7 @@ def version_of(directory: Path, script: str) -> Callable[[], str | None]:
     command = [str(program), "--name=m1", f"--data-dir={directory / 'data'}"]
     (directory / "node.json").write_text(json.dumps({"etcd": command, "log": str(directory / "log")}))
     node = local_node(directory, shell=HERE, cancellation=CancellationSwitch())
-    return lambda: node.look(deadline=60).etcd_version
+    return lambda: node.inspect(deadline=60).etcd_version
 
 
 def test_program_is_asked_for_its_version_until_it_answers_and_again_when_it_is_replaced(tmp_path: Path) -> None:
@@ -140,9 +140,11 @@ class SlowShell:
 def test_clock_is_read_between_the_question_and_the_next_answer(ahead_seconds: int) -> None:
     """Three seconds and the one that whole seconds hide: half of that to each side, and the truth is within."""
     shell: Any = SlowShell(ahead_seconds)
-    probe = Probe(Visit.begin(shell, deadline=60), is_for_doctor=True, now=lambda: shell.clock.now().timestamp())
+    probe = NodeProbe(
+        NodeSession.start(shell, deadline=60), is_for_doctor=True, now=lambda: shell.clock.now().timestamp()
+    )
 
-    found = probe.begin("")[1].clock
+    found = probe.start_report("")[1].clock
 
     assert found is not None
     assert abs(found.offset_seconds - ahead_seconds) <= found.resolution_seconds == 2.0

@@ -5,17 +5,17 @@ from __future__ import annotations
 from typing import Any
 
 from etcd_dr.adapters.etcd_settings import EtcdSettings
-from etcd_dr.adapters.platforms.keeper import pod_beside_claims
-from etcd_dr.adapters.platforms.pods import _started_with
-from etcd_dr.adapters.platforms.scheduling_gate import _template
-from etcd_dr.domain.nodes.statefulset import KEEPER_OF, StatefulSet
+from etcd_dr.adapters.platforms.pods import _container_overrides
+from etcd_dr.adapters.platforms.scheduling_gate import _template_patch
+from etcd_dr.adapters.platforms.utility_pod import build_utility_pod
+from etcd_dr.domain.nodes.statefulset import STATEFULSET_LABEL, StatefulSet
 from fakes.statefulset import SetDocuments
 
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
 
 
 def keeper(made: SetDocuments, *, writes: bool = False) -> Any:
-    return pod_beside_claims(StatefulSet(made.document), made.report(), "etcd-1", image="sh", writes=writes)["spec"]
+    return build_utility_pod(StatefulSet(made.document), made.report(), "etcd-1", image="sh", writes=writes)["spec"]
 
 
 def test_keeper_of_a_look_reads_only_and_runs_on_the_node_of_its_member() -> None:
@@ -39,7 +39,7 @@ def test_keepers_on_new_claims_keep_apart_as_their_members_must() -> None:
 
     terms = keeper(made, writes=True)["affinity"]["podAntiAffinity"][REQUIRED]
 
-    assert terms == [apart, {"topologyKey": "zone", "labelSelector": {"matchLabels": {KEEPER_OF: "etcd"}}}]
+    assert terms == [apart, {"topologyKey": "zone", "labelSelector": {"matchLabels": {STATEFULSET_LABEL: "etcd"}}}]
 
 
 def test_member_of_bitnami_joins_by_variables_without_the_script_and_the_template_is_its_own_again() -> None:
@@ -48,13 +48,16 @@ def test_member_of_bitnami_joins_by_variables_without_the_script_and_the_templat
     del made.container["command"]
     made.container["env"] = [{"name": "ETCD_ON_K8S", "value": "yes"}, {"name": "ETCD_INITIAL_CLUSTER", "value": "old"}]
     found = StatefulSet(made.document)
-    own, joining = found.template, EtcdSettings((), {"ETCD_INITIAL_CLUSTER": "old"}).joining({"a": ["http://a:2380"]})
+    own, joining = (
+        found.template,
+        EtcdSettings((), {"ETCD_INITIAL_CLUSTER": "old"}).join_settings({"a": ["http://a:2380"]}),
+    )
 
-    patch = _template(found, is_held=True, changed=_started_with(found, joining))
+    patch = _template_patch(found, is_held=True, overrides=_container_overrides(found, joining))
     made.template["metadata"] |= patch["metadata"]
     made.template["spec"] |= patch["spec"]
 
     [etcd] = patch["spec"]["containers"]
     assert (etcd["command"], "args" in etcd) == (["etcd"], False)
     assert [entry["value"] for entry in etcd["env"]] == ["yes", "a=http://a:2380", "existing"]
-    assert (found.is_held, found.template) == (True, own)
+    assert (found.is_scheduling_blocked, found.template) == (True, own)

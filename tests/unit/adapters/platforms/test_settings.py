@@ -10,11 +10,11 @@ import pytest
 
 from etcd_dr.adapters.etcd_settings import (
     READ_CONFIG,
-    ConfigFile,
+    EtcdConfigFile,
     EtcdSettings,
     config_to_join,
-    hidden_by,
-    place_of,
+    locate_setting,
+    wrapper_problem,
 )
 from etcd_dr.domain.nodes.etcd import parse_flags
 from rows import rows
@@ -49,7 +49,7 @@ def test_joining_changes_a_setting_where_it_was_made() -> None:
     """etcd refuses to start when a flag and a variable say the same thing."""
     settings = EtcdSettings(["--initial-cluster=m1=https://a:2380"], {"ETCD_INITIAL_CLUSTER_STATE": "new"})
 
-    how = settings.joining({"m1": ["https://a:2380"], "m2": ["https://b:2380", "https://c:2380"]})
+    how = settings.join_settings({"m1": ["https://a:2380"], "m2": ["https://b:2380", "https://c:2380"]})
 
     assert how.flags == ("--initial-cluster=m1=https://a:2380,m2=https://b:2380,m2=https://c:2380",)
     assert how.environment == {"ETCD_INITIAL_CLUSTER_STATE": "existing"}
@@ -73,7 +73,7 @@ def test_joining_ends_what_was_for_the_first_start(
     empty = {} if arguments[:1] == ["--discovery-srv"] else {"ETCD_DISCOVERY_SRV": ""}
     settings = EtcdSettings(arguments, empty | dict.fromkeys(variables, "http://d/1"))
 
-    how = settings.joining({"m1": ["http://a:2380"]})
+    how = settings.join_settings({"m1": ["http://a:2380"]})
 
     assert not settings.problem
     assert how.flags == ("--initial-cluster=m1=http://a:2380", "--initial-cluster-state=existing", *added)
@@ -91,7 +91,7 @@ def test_config_file_is_changed_to_join() -> None:
 
     changed = config_to_join(text, {"m1": ["http://a:2380"]})
 
-    assert ConfigFile.parse("/e", changed).settings == {
+    assert EtcdConfigFile.parse("/e", changed).settings == {
         "name": "m1",
         "peer-cert-file": "/p",
         "initial-cluster": "m1=http://a:2380",
@@ -137,7 +137,7 @@ def test_config_file_counts_alone() -> None:
     settings = EtcdSettings(["--config-file=/etc/etcd.yml", "--data-dir=/flag"], {"ETCD_NAME": "variable"})
     text = "name: m1\ndata-dir: /data\n# force-new-cluster: true\nforce-new-cluster: true\n"
 
-    read = replace(settings, config=ConfigFile.parse("/etc/etcd.yml", text.encode()))
+    read = replace(settings, config=EtcdConfigFile.parse("/etc/etcd.yml", text.encode()))
 
     assert (read.launch().member_name, read.launch().data_dir) == ("m1", "/data")
     assert read.launch(files={"/etc/etcd.yml": text}).forces_new_cluster == "/etc/etcd.yml, line 4"
@@ -150,16 +150,16 @@ def test_flags_beside_a_config_file_that_was_not_read_tell_nothing(why: str) -> 
     """etcd would not look at them; so neither they nor the defaults say where its data is."""
     settings = EtcdSettings(["--config-file=/etc/etcd.yml", "--data-dir=/flag"], {})
 
-    unread = replace(settings, config=ConfigFile.told("/etc/etcd.yml", why.encode()))
+    unread = replace(settings, config=EtcdConfigFile.from_script_output("/etc/etcd.yml", why.encode()))
 
     assert not settings.knows_data_dir
     assert not unread.knows_data_dir
-    assert "/etc/etcd.yml" in unread.why_unknown
+    assert "/etc/etcd.yml" in unread.unknown_reason
 
 
 def test_empty_config_file_leaves_the_defaults() -> None:
     """As etcd has it: there is a file, and nothing is set in it."""
-    settings = replace(EtcdSettings(["--config-file=/e"], {}), config=ConfigFile.parse("/e", b"# nothing yet\n"))
+    settings = replace(EtcdSettings(["--config-file=/e"], {}), config=EtcdConfigFile.parse("/e", b"# nothing yet\n"))
 
     assert settings.knows_data_dir
     assert settings.launch().data_dir == "default.etcd"
@@ -172,7 +172,7 @@ def test_ignored_settings_are_those_that_differ_from_what_is_in_force() -> None:
     flags = "--config-file=/e --name=m1 --data-dir=/flag --cert-file=/b --snapshot-count=7 --auto-tls=false"
     variables = {"ETCD_QUOTA_BACKEND_BYTES": "9", "ETCD_INITIAL_CLUSTER": "b=http://b:1,a=http://a:1"}
 
-    settings = replace(EtcdSettings(flags.split(), variables), config=ConfigFile.parse("/e", text))
+    settings = replace(EtcdSettings(flags.split(), variables), config=EtcdConfigFile.parse("/e", text))
 
     assert set(settings.ignored) == {
         "--data-dir=/flag (effective value: m1.etcd)",
@@ -189,8 +189,8 @@ def test_place_of_a_setting_is_the_last_that_counts() -> None:
         "/etc/default/etcd": "A=1\nETCD_FORCE_NEW_CLUSTER=1\n#ETCD_FORCE_NEW_CLUSTER=1\nMY_ETCD_FORCE_NEW_CLUSTER=x",
     }
 
-    assert place_of("force-new-cluster", files) == ("/etc/default/etcd", 2)
-    assert place_of("force-new-cluster", {"/x": "--force-new-cluster-bump-amount=3"}) is None
+    assert locate_setting("force-new-cluster", files) == ("/etc/default/etcd", 2)
+    assert locate_setting("force-new-cluster", {"/x": "--force-new-cluster-bump-amount=3"}) is None
 
 
 @pytest.mark.parametrize(
@@ -206,7 +206,7 @@ def test_place_of_a_setting_is_the_last_that_counts() -> None:
 )
 def test_script_that_may_keep_settings_from_etcd(script: str, hides: bool) -> None:
     """Only one that starts etcd itself with all its arguments hands on what is set outside."""
-    assert bool(hidden_by("/usr/local/bin/etcd", script.encode())) is hides
+    assert bool(wrapper_problem("/usr/local/bin/etcd", script.encode())) is hides
 
 
 SPELLINGS = {
@@ -235,7 +235,7 @@ SPELLINGS = {
 @rows("text, settings", SPELLINGS)
 def test_config_file_is_read_as_etcd_3_5_reads_it_under_the_names_of_flags(text: str, settings: dict[str, str]) -> None:
     """Whatever is taken for no YAML hides where the data is, or a flag that throws the other members out."""
-    assert ConfigFile.parse("/e", text.encode()).settings == settings
+    assert EtcdConfigFile.parse("/e", text.encode()).settings == settings
 
 
 @pytest.mark.parametrize(
@@ -250,7 +250,7 @@ def test_config_file_is_read_as_etcd_3_5_reads_it_under_the_names_of_flags(text:
 )
 def test_what_is_no_config_has_no_settings(text: bytes, line: int | None, word: str) -> None:
     """With the line, where there is one to correct."""
-    config = ConfigFile.parse("/e", text)
+    config = EtcdConfigFile.parse("/e", text)
 
     assert config.settings is None
     assert config.fault is not None
@@ -260,11 +260,15 @@ def test_what_is_no_config_has_no_settings(text: bytes, line: int | None, word: 
 def test_config_file_is_read_on_a_node_whose_silence_is_no_missing_file(tmp_path: Path) -> None:
     (tmp_path / "etcd.yml").write_text("name: m1\n")
 
-    def read(name: str) -> ConfigFile:
+    def read(name: str) -> EtcdConfigFile:
         done = subprocess.run(["sh", "-euc", READ_CONFIG, "sh", tmp_path / name], capture_output=True, check=True)
-        return ConfigFile.told(name, done.stdout)
+        return EtcdConfigFile.from_script_output(name, done.stdout)
 
-    gone, directory, silent = read("gone/etcd.yml").fault, read(".").fault, ConfigFile.told("/e", b"").fault
+    gone, directory, silent = (
+        read("gone/etcd.yml").fault,
+        read(".").fault,
+        EtcdConfigFile.from_script_output("/e", b"").fault,
+    )
 
     assert read("etcd.yml").settings == {"name": "m1"}
     assert (gone.problem, directory.problem) == ("does not exist", "is a directory")

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 from etcd_dr.adapters.platforms.systemd import (
-    Unit,
-    exec_start_as_written,
-    joining_drop_in,
-    launch_of,
+    SystemdUnit,
+    format_join_drop_in,
     parse_environment_file,
+    raw_exec_start,
     read_settings,
+    resolve_launch,
 )
 from etcd_dr.errors import NodeDenied, NodeError, NodeFault
 from real.peers.node_of_files import NodeOfFiles
@@ -36,7 +36,7 @@ EnvironmentFiles=/etc/etcd extra.env (ignore_errors=no)
 
 def test_settings_come_from_command_environment_and_files() -> None:
     """Variables are put in, files win over Environment=, later files over earlier ones."""
-    unit = Unit.parse(DEBIAN)
+    unit = SystemdUnit.parse(DEBIAN)
 
     program, settings = unit.settings(
         ["DAEMON_ARGS='--snapshot-count=1000 --logger=zap'\nETCD_HOST=a\n", "ETCD_HOST=cp1\n"]
@@ -50,16 +50,16 @@ def test_settings_come_from_command_environment_and_files() -> None:
     assert (unit.main_pid, unit.owner, unit.exists) == (612, "etcd:", True)
 
 
-def unit_of(command: str) -> Unit:
+def unit_of(command: str) -> SystemdUnit:
     starts = f"ExecStart={{ path={command.split(maxsplit=1)[0]} ; argv[]={command} ; ignore_errors=no ; }}"
-    return Unit.parse(f"LoadState=loaded\n{starts}\nEnvironmentFiles=/etc/default/k3s (ignore_errors=yes)\n")
+    return SystemdUnit.parse(f"LoadState=loaded\n{starts}\nEnvironmentFiles=/etc/default/k3s (ignore_errors=yes)\n")
 
 
 def test_unit_that_starts_a_shell_cannot_be_made_to_join_and_one_that_is_not_there_is_shown_all_the_same() -> None:
     """Flags that are added would be the shell's."""
     assert "/bin/sh" in unit_of("/bin/sh -c etcd").settings([""])[1].problem
-    assert not Unit.parse("LoadState=not-found\nMainPID=0\n").exists
-    assert not Unit.parse("").exists
+    assert not SystemdUnit.parse("LoadState=not-found\nMainPID=0\n").exists
+    assert not SystemdUnit.parse("").exists
 
 
 def test_unit_of_k3s_leads_to_its_etcd_whose_settings_lie_in_its_data_directory() -> None:
@@ -73,10 +73,10 @@ def test_unit_of_k3s_leads_to_its_etcd_whose_settings_lie_in_its_data_directory(
     )
     _, wiped, _ = read_settings(unit, lambda names: dict.fromkeys(names, ""), read_config=lambda _: b"missing\n")
 
-    launch = launch_of(unit, settings, {})
+    launch = resolve_launch(unit, settings, {})
     assert (program, launch.member_name, launch.data_dir, launch.forces_new_cluster) == ("", "cp1-0a1b", data, "")
-    assert "k3s server --node-ip 10.0.0.1 --cluster-reset" in launch.server.restore("/root/etcd.db")
-    assert launch_of(unit, wiped, {}).data_dir == "/var/lib/rancher/k3s/server/db/etcd"
+    assert "k3s server --node-ip 10.0.0.1 --cluster-reset" in launch.server.restore_command("/root/etcd.db")
+    assert resolve_launch(unit, wiped, {}).data_dir == "/var/lib/rancher/k3s/server/db/etcd"
 
 
 def test_environment_file_as_systemd_reads_it() -> None:
@@ -94,17 +94,19 @@ def test_last_command_as_written_counts() -> None:
         "# /etc/systemd/system/etcd.service.d/zy-etcd-dr-join-r1.conf\n[Service]\nExecStart=\nExecStart=/opt/etcd joined\n"
     )
 
-    assert exec_start_as_written(cat, without="zy-etcd-dr-join-") == "/opt/etcd --name=%H"
+    assert raw_exec_start(cat, exclude="zy-etcd-dr-join-") == "/opt/etcd --name=%H"
 
 
 def test_drop_in_quotes_what_systemd_would_expand_and_without_flags_leaves_the_command() -> None:
     """Percent and dollar mean something in a unit file."""
-    text = joining_drop_in("/usr/bin/etcd", ["--initial-cluster=a=https://[fe80::1%eth0]:2380"], environment_file="/x")
+    text = format_join_drop_in(
+        "/usr/bin/etcd", ["--initial-cluster=a=https://[fe80::1%eth0]:2380"], environment_file="/x"
+    )
 
     assert 'ExecStart=/usr/bin/etcd "--initial-cluster=a=https://[fe80::1%%eth0]:2380"' in text
     assert "ExecStart=\n" in text
     assert "EnvironmentFile=/x" in text
-    assert "ExecStart" not in joining_drop_in("/usr/bin/etcd", [], environment_file="/x")
+    assert "ExecStart" not in format_join_drop_in("/usr/bin/etcd", [], environment_file="/x")
 
 
 @pytest.mark.parametrize("silent", ["etcd.service", "kube-apiserver.service"])
@@ -121,6 +123,6 @@ def test_recovery_ends_where_systemd_does_not_tell(
         f"case $* in *{silent}) echo 'No systemd.' >&2; echo '{said}' >&2; exit 1 ;; esac\necho LoadState=loaded",
     )
     with pytest.raises(kind, match=said) as failure:
-        node.unit_node().look(deadline=20)
+        node.unit_node().inspect(deadline=20)
 
     assert failure.value.next_step

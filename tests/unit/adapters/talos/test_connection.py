@@ -75,7 +75,7 @@ def test_refusal_is_waited_for(port: int, signer: Authority, valid_from: datetim
     context = TalosContext("x", (), (), TRUSTED.certificate.decode(), own.certificate.decode(), own.key.decode())
 
     with closing(NodeConnection(NodeAddress("127.0.0.1", port), context, clock=SystemClock())) as connection:
-        error = connection.explain(StreamTerminatedError("Connection lost"), call="Version")
+        error = connection.diagnose(StreamTerminatedError("Connection lost"), call="Version")
 
     assert isinstance(error, TlsRefused), error
     assert error.context["reason"] == reason
@@ -113,7 +113,7 @@ def test_tls_error_about_an_expired_certificate_sets_certificate_expired(
         listening(partial(refuse_slowly, node_tls, threading.Event())) as port,
         closing(NodeConnection(NodeAddress("127.0.0.1", port), context, clock=clock)) as connection,
     ):
-        error = connection.explain(StreamTerminatedError("Connection lost"), call="Version")
+        error = connection.diagnose(StreamTerminatedError("Connection lost"), call="Version")
 
     assert isinstance(error, TlsRefused), error
     assert error.context["certificate_expired"] is True

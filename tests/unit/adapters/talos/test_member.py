@@ -38,7 +38,7 @@ def test_probe_tells_what_talos_publishes_of_etcd() -> None:
     spec = {"name": "talos-1", "extraArgs": {"quota-backend-bytes": "8589934592"}}
     fleet[address].publish(ETCD_SPEC, "etcd", spec)
 
-    seen = FakeTalosProbe(cast("TalosNodes", fleet)).visit(f"talos://{address}", deadline=1.0)
+    seen = FakeTalosProbe(cast("TalosNodes", fleet)).probe_http(f"talos://{address}", deadline=1.0)
 
     assert seen.metrics.value == MemberMetrics(db_quota_bytes=8 << 30)
     assert seen.command_line.value == ("--quota-backend-bytes=8589934592",)
@@ -50,7 +50,7 @@ def test_probe_that_may_not_ask_tells_nothing() -> None:
     [address] = fleet.nodes()
     fleet[address].roles = ("os:etcd:backup",)
 
-    assert FakeTalosProbe(cast("TalosNodes", fleet)).visit(f"talos://{address}", deadline=1.0) == HttpProbe()
+    assert FakeTalosProbe(cast("TalosNodes", fleet)).probe_http(f"talos://{address}", deadline=1.0) == HttpProbe()
 
 
 @pytest.fixture
@@ -67,7 +67,7 @@ def nodes(tmp_path: Path) -> TalosNodes:
     file = write_talosconfig(
         tmp_path / "config", context="x", ca=authority.certificate, pair=own, endpoints=(), nodes=()
     )
-    return TalosNodes(TalosSection(config_file=file), clock=SystemClock(), shares=True)
+    return TalosNodes(TalosSection(config_file=file), clock=SystemClock(), share_connections=True)
 
 
 def test_connection_ends_with_the_last_who_uses_it(nodes: TalosNodes, deaf: str) -> None:

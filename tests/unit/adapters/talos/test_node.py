@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.adapters.talos.node import GrpclibTalosNode, kubeconfig_in, reading_of_call
+from etcd_dr.adapters.talos.node import GrpclibTalosNode, extract_kubeconfig, parse_clock_reading
 from etcd_dr.adapters.talos.proto import common_pb2, machine_pb2
 from etcd_dr.errors import EtcdError
 from fakes.backup_files import tarred
@@ -36,7 +36,7 @@ class Connection:
 
 
 def node(answer: Any) -> GrpclibTalosNode:
-    return GrpclibTalosNode(Connection(answer), leave=lambda: None)  # type: ignore[arg-type]  # all that a call needs
+    return GrpclibTalosNode(Connection(answer), release=lambda: None)  # type: ignore[arg-type]  # all that a call needs
 
 
 def told_of_a_service(said: str) -> tuple[str, str]:
@@ -107,12 +107,12 @@ READINGS = {
 @rows("lines, took, told", READINGS)
 def test_clock_is_read_from_our_own_call(lines: list[str], took: float, told: tuple[float, float] | None) -> None:
     """`told` is its offset and the resolution. Nothing is guessed, and no more is certain than lies beyond that."""
-    reading = reading_of_call(
-        "\n".join(lines).replace("{word}", "ours"), "ours", asked_at=NOON, answered_at=NOON + took
+    reading = parse_clock_reading(
+        "\n".join(lines).replace("{word}", "ours"), "ours", sent_at=NOON, received_at=NOON + took
     )
 
     assert (reading and (reading.offset_seconds, reading.resolution_seconds)) == pytest.approx(told, abs=1e-5)
-    assert not took or reading.certain_seconds == 0.0
+    assert not took or reading.min_skew_seconds == 0.0
 
 
 CONFIG = b"apiVersion: v1\nkind: Config\n" * 40
@@ -142,7 +142,7 @@ def gz(data: bytes) -> bytes:
 )
 def test_file_is_read_wherever_the_archive_ends(tar: bytes) -> None:
     """Talos' own ends with the content."""
-    assert kubeconfig_in(gz(tar)) == CONFIG
+    assert extract_kubeconfig(gz(tar)) == CONFIG
 
 
 @pytest.mark.parametrize(
@@ -163,4 +163,4 @@ def test_file_is_read_wherever_the_archive_ends(tar: bytes) -> None:
 def test_what_is_no_such_archive_is_named(packed: bytes, says: str) -> None:
     """Whoever reads it learns whether to ask again or to look for what stands between."""
     with pytest.raises(ValueError, match=says):
-        kubeconfig_in(packed)
+        extract_kubeconfig(packed)

@@ -20,7 +20,13 @@ from etcd_dr.adapters.context import SystemClock
 from etcd_dr.adapters.loop_thread import LoopThread
 from etcd_dr.adapters.talos.connection import NodeConnection
 from etcd_dr.adapters.talos.proto import common_pb2, machine_grpc, machine_pb2
-from etcd_dr.adapters.talos.stream import BrokenFraming, MessageCutter, TalosStream, bulk_source, quick_turns
+from etcd_dr.adapters.talos.stream import (
+    BrokenFraming,
+    GrpcMessageSplitter,
+    TalosStream,
+    bulk_source,
+    short_switch_interval,
+)
 from etcd_dr.adapters.talos.talosconfig import NodeAddress, TalosContext
 from etcd_dr.errors import AccessDenied, EtcdDrError, EtcdError, MemberTimeout, StreamBroken
 from fakes.clock import FakeClock
@@ -151,7 +157,7 @@ def test_slow_consumer_is_no_stall_and_holds_the_node_back(
     with stream_of(connection) as stream:
         chunks = iter(stream)
         received = len(next(chunks).blob)
-        until(lambda: stream._handover.is_full)
+        until(lambda: stream._queue.is_full)
         outwait_a_stall(clock, connection)
         sent_meanwhile = node.sent_bytes
         received += sum(len(chunk.blob) for chunk in chunks)
@@ -218,10 +224,10 @@ def framed(messages: list[bytes]) -> bytes:
 @given(some.lists(some.binary(max_size=40), max_size=20), some.lists(some.integers(1, 30), min_size=1, max_size=8))
 def test_pieces_of_any_size_give_the_same_messages(messages: list[bytes], sizes: list[int]) -> None:
     """A header may be torn as well."""
-    body, cutter, found, at, turn = framed(messages), MessageCutter(), [], 0, 0
+    body, cutter, found, at, turn = framed(messages), GrpcMessageSplitter(), [], 0, 0
     while at < len(body):
         size = sizes[turn % len(sizes)]
-        found += cutter.cut(body[at : at + size])
+        found += cutter.feed(body[at : at + size])
         at, turn = at + size, turn + 1
 
     cutter.finish()
@@ -231,8 +237,8 @@ def test_pieces_of_any_size_give_the_same_messages(messages: list[bytes], sizes:
 
 def test_end_within_a_message_is_told() -> None:
     """A stream that breaks off is no whole one."""
-    cutter = MessageCutter()
-    cutter.cut(framed([b"abc"])[:-1])
+    cutter = GrpcMessageSplitter()
+    cutter.feed(framed([b"abc"])[:-1])
 
     with pytest.raises(BrokenFraming):
         cutter.finish()
@@ -242,13 +248,13 @@ def test_end_within_a_message_is_told() -> None:
 def test_what_is_no_message_is_refused(head: bytes) -> None:
     """Compressed, or larger than any that Talos sends."""
     with pytest.raises(BrokenFraming):
-        MessageCutter().cut(head)
+        GrpcMessageSplitter().feed(head)
 
 
 def test_turns_are_short_until_the_last_stream_ends() -> None:
     """Streams end in any order; what was set before is back afterwards."""
     before = sys.getswitchinterval()
-    first, second = quick_turns(), quick_turns()
+    first, second = short_switch_interval(), short_switch_interval()
 
     first.__enter__()
     second.__enter__()

@@ -95,7 +95,7 @@ def test_places_are_those_of_talosctl(tmp_path: Path) -> None:
 
     assert find_talosconfig({}, home=tmp_path / "home") == home
     assert find_talosconfig({"TALOSCONFIG": str(other)}, home=tmp_path / "home") == other
-    assert find_talosconfig({"TALOSCONFIG": str(home)}, named=other) == other
+    assert find_talosconfig({"TALOSCONFIG": str(home)}, explicit_path=other) == other
     assert find_talosconfig({"TALOS_HOME": str(home.parent)}) == home
 
 

@@ -12,13 +12,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.changes.change_log import ChangeLog, Moment, Segment, SegmentName
-from etcd_dr.domain.changes.choosing import MomentSelection, select_moment
-from etcd_dr.domain.snapshots.raised_revisions import revision_of
-from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, Latest, parse_moment
+from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint, Segment, SegmentName
+from etcd_dr.domain.changes.selection import RestorePointSelection, select_restore_point
+from etcd_dr.domain.snapshots.revision_bump import revision_of
+from etcd_dr.domain.snapshots.selection import AtRevision, AtTime, Latest, parse_time_selector
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import RevisionAmbiguous, UsageError
-from fakes.catalogue import catalogue_of, snapshot, trusting_catalogue
+from fakes.catalog import catalog_of, snapshot, trusting_catalog
 from fakes.change_log import compared
 from rows import rows
 
@@ -71,7 +71,7 @@ MOMENTS = {
     "a revision needs no clock": (AHEAD, BOTH, "138", (100, 140)),
     "a recording that began with a wrong clock has no times": (BEGAN_AHEAD, BOTH, "270 s", (160, 460)),
     "a snapshot of another history carries no changes": (SEGMENTS, [FIRST, RESTORED], "95 s", (100, 200)),
-    "nor does one that nobody vouches for": (SEGMENTS, trusting_catalogue(FIRST).snapshots, "50 s", None),
+    "nor does one that nobody vouches for": (SEGMENTS, trusting_catalog(FIRST).snapshots, "50 s", None),
     "a quiet beginning has nothing to read": (QUIET, [FIRST], "30 s", (100, None)),
     "quiet hours are known": (QUIET, [FIRST], "800 s", (100, 110)),
 }
@@ -85,7 +85,7 @@ def test_moment_is_built_on(segments: list[Segment], snapshots: list[Snapshot], 
 
     last = moment and max((each.name.last for each in moment.segments), default=None)
     assert (moment and (revision_of(moment.snapshot), last)) == revisions
-    assert moment is None or moment.unsure is None
+    assert moment is None or moment.uncertain_period is None
 
 
 SET_RIGHT = [segment(FIRST, 101, 160, 0, 9000), segment(SECOND, 161, 170, 60, 70)]
@@ -102,7 +102,10 @@ COVERED = {
 
 @rows("segments, snapshots, covered", COVERED)
 def test_log_covers(segments: list[Segment], snapshots: list[Snapshot], covered: list[tuple[int, ...]]) -> None:
-    told = [(c.since, c.until, c.first_revision, c.last_revision) for c in ChangeLog.of(segments).covered(snapshots)]
+    told = [
+        (c.since, c.until, c.first_revision, c.last_revision)
+        for c in ChangeLog.of(segments).recovery_windows(snapshots)
+    ]
 
     assert told == [(at(since), at(until), *revisions) for since, until, *revisions in covered]
 
@@ -110,14 +113,18 @@ def test_log_covers(segments: list[Segment], snapshots: list[Snapshot], covered:
 def test_what_was_recorded_while_the_clock_was_ahead_is_unsure_and_not_the_newest() -> None:
     meanwhile = ChangeLog.of(AHEAD).at_time(at(50), BOTH)
 
-    assert (meanwhile.snapshot, meanwhile.segments[-1].name.last, meanwhile.unsure) == (FIRST, 130, (at(30), at(60)))
+    assert (meanwhile.snapshot, meanwhile.segments[-1].name.last, meanwhile.uncertain_period) == (
+        FIRST,
+        130,
+        (at(30), at(60)),
+    )
     assert ChangeLog.of(BEGAN_AHEAD).newest.last == 460
 
 
 def test_covered_time_is_said_in_the_words_that_are_used_everywhere() -> None:
-    [covered] = ChangeLog.of([segment(FIRST, 101, 200, 7, 7200)]).covered([FIRST])
+    [covered] = ChangeLog.of([segment(FIRST, 101, 200, 7, 7200)]).recovery_windows([FIRST])
 
-    assert covered.words(now=at(7208)) == "any point in time from 20 Aug 12:01 UTC until 8 s ago"
+    assert covered.describe(now=at(7208)) == "any point in time from 20 Aug 12:01 UTC until 8 s ago"
 
 
 def test_each_change_is_read_once() -> None:
@@ -176,11 +183,11 @@ def test_every_moment_is_the_true_one_or_none(
         assert built(by_time, times, refuted) == 100 + sum(each <= second for each in times)
     if by_revision is not None:
         assert built(by_revision, times, refuted) == revision
-    covered = any(each.since <= at(second) <= each.until for each in log.covered(snapshots))
+    covered = any(each.since <= at(second) <= each.until for each in log.recovery_windows(snapshots))
     assert covered == (by_time is not None)
 
 
-def built(moment: Moment, times: list[int], refuted: set[int]) -> int:
+def built(moment: RestorePoint, times: list[int], refuted: set[int]) -> int:
     """Put the changes behind the snapshot as a builder does, and return the last revision."""
     reached = revision_of(moment.snapshot)
     for each in moment.segments:
@@ -200,8 +207,8 @@ TEN_MINUTES = segment(BEFORE, 101, 150, 0, 600)
 LOG = ChangeLog.of([TEN_MINUTES, segment(RECOVERED, 1_000_201, 1_000_250, 3600, 4200)])
 
 
-def chosen(selector: AtTime | AtRevision | Latest, *, now: int = 4800) -> MomentSelection:
-    return select_moment(catalogue_of(BEFORE, RECOVERED), LOG, selector, now=at(now))
+def chosen(selector: AtTime | AtRevision | Latest, *, now: int = 4800) -> RestorePointSelection:
+    return select_restore_point(catalog_of(BEFORE, RECOVERED), LOG, selector, now=at(now))
 
 
 # What is asked for, the second on this machine's clock, whether it is had exactly, and a pattern for the note.
@@ -225,8 +232,11 @@ def test_the_last_state_before_a_gap_is_taken_and_none_for_a_time_to_come() -> N
         chosen(AtTime(at(36_000)))
 
     assert "--at 2026-08-20T13:10:00Z" in refused.value.next_step
-    assert chosen(AtTime(at(1800))).moment.at.replace(microsecond=0) == at(600)
-    assert (chosen(AtRevision(5000)).moment.revision, chosen(Latest()).moment.snapshot) == (150, RECOVERED)
+    assert chosen(AtTime(at(1800))).restore_point.at.replace(microsecond=0) == at(600)
+    assert (chosen(AtRevision(5000)).restore_point.revision, chosen(Latest()).restore_point.snapshot) == (
+        150,
+        RECOVERED,
+    )
 
 
 @pytest.mark.parametrize("revision", [120, 140])
@@ -234,31 +244,38 @@ def test_revision_that_was_written_again_after_a_restore_is_asked_about(revision
     """Also where only the log has it, in one history or in both; each command that is named means one of them."""
     again = taken(3600, 130, entries=35, cluster_id="cdf818194e3a8c32")
     log = ChangeLog.of([TEN_MINUTES, segment(again, 131, 180, 3600, 4200)])
-    select = partial(select_moment, catalogue_of(BEFORE, again), log)
+    select = partial(select_restore_point, catalog_of(BEFORE, again), log)
 
     with pytest.raises(RevisionAmbiguous) as refused:
         select(AtRevision(revision))
 
     times = re.findall(r"(--at-revision \d+ )?--at (\S+)", refused.value.next_step)
-    wanted = [AtRevision(revision, by=parse_moment(t).moment) if exact else parse_moment(t) for exact, t in times]
-    assert [select(each).moment.snapshot for each in (*wanted, AtRevision(170))] == [BEFORE, again, again]
-    assert {select(each).moment.revision for each in wanted} <= {revision, None}
+    wanted = [
+        AtRevision(revision, by=parse_time_selector(t).timestamp) if exact else parse_time_selector(t)
+        for exact, t in times
+    ]
+    assert [select(each).restore_point.snapshot for each in (*wanted, AtRevision(170))] == [BEFORE, again, again]
+    assert {select(each).restore_point.revision for each in wanted} <= {revision, None}
 
 
 def test_revision_that_only_a_later_history_had_is_not_looked_for_in_the_abandoned_one() -> None:
     """Nothing has it, since the recording began again behind it: both have what was restored."""
     again = taken(3600, 170, entries=75, cluster_id="cdf818194e3a8c32")
 
-    selection = select_moment(catalogue_of(BEFORE, again), ChangeLog.of([TEN_MINUTES]), AtRevision(160))
+    selection = select_restore_point(catalog_of(BEFORE, again), ChangeLog.of([TEN_MINUTES]), AtRevision(160))
 
-    assert (selection.moment.snapshot, selection.moment.segments, selection.is_exact) == (BEFORE, (), False)
+    assert (selection.restore_point.snapshot, selection.restore_point.segments, selection.is_exact) == (
+        BEFORE,
+        (),
+        False,
+    )
 
 
 def test_time_in_which_the_recording_changed_hands_is_told() -> None:
     """No revision is missing, but nobody saw when each was written: the state before all of them is taken."""
     log = ChangeLog.of([TEN_MINUTES, segment(BEFORE, 151, 170, 840, 1200)])
 
-    selection = select_moment(catalogue_of(BEFORE), log, AtTime(at(720)))
+    selection = select_restore_point(catalog_of(BEFORE), log, AtTime(at(720)))
 
-    assert (selection.moment.segments, selection.is_exact) == ((TEN_MINUTES,), False)
+    assert (selection.restore_point.segments, selection.is_exact) == ((TEN_MINUTES,), False)
     assert "using the state at 2026-08-20T12:10:00Z" in selection.note

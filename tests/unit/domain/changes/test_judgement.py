@@ -11,30 +11,30 @@ from itertools import pairwise
 from typing import Any
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment
-from etcd_dr.domain.changes.findings import judge_changes
+from etcd_dr.domain.changes.findings import evaluate_change_log
 from etcd_dr.domain.changes.recording import (
-    Gap,
-    KnownChanges,
+    ChangeLogStatus,
+    RecordingGap,
+    RecordingSettings,
     RecordingState,
-    RecordingTerms,
-    covered_times,
-    known_changes,
+    change_log_status,
+    current_recovery_windows,
 )
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.readiness.objectives import (
     Objectives,
     ObjectiveStatus,
-    Outlook,
     RpoStatus,
-    judge_objectives,
-    judge_rpo,
+    ScheduleForecast,
+    evaluate_objectives,
+    evaluate_rpo,
 )
 from etcd_dr.domain.readiness.rpo_history import RpoHistory
 from etcd_dr.domain.retention.policy import RetentionPolicy
-from etcd_dr.domain.snapshots.manifest import LateTime
+from etcd_dr.domain.snapshots.manifest import LatePeriod
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
-from fakes.catalogue import catalogue_of, moment, snapshot
+from fakes.catalog import catalog_of, moment, snapshot
 from fakes.change_log import RECORDS, changes_known, compared, segment
 from rows import rows
 
@@ -47,7 +47,7 @@ def at(time: str) -> datetime:
 
 
 def recorder(until: str, behind: Snapshot = THREE, **more: Any) -> RecordingState:
-    return RecordingState(at(until), segment(behind, until=at(until)).name.last, stretch=behind.id, **more)
+    return RecordingState(at(until), segment(behind, until=at(until)).name.last, recording_id=behind.id, **more)
 
 
 HALF_AN_HOUR = [segment(THREE, until=at("03:30"))]
@@ -57,7 +57,7 @@ HOURLY = [segment(THREE, since=at(a), until=at(b)) for a, b in pairwise(("03:00"
 DISAGREES = compared(snapshot(at("05:00")), FOUR, agrees=False, stretch=THREE)
 
 
-def known(now: str, segments: list[Segment] = HALF_AN_HOUR, *later: Snapshot, **more: Any) -> KnownChanges:
+def known(now: str, segments: list[Segment] = HALF_AN_HOUR, *later: Snapshot, **more: Any) -> ChangeLogStatus:
     return changes_known(ChangeLog.of(segments), THREE, *later, now=at(now), **more)
 
 
@@ -72,7 +72,7 @@ COVERED = {
 
 @rows("segments, snapshots, times", COVERED)
 def test_covered_is_what_a_snapshot_carries(segments: list[Segment], snapshots: list[Snapshot], times: str) -> None:
-    covered = covered_times(ChangeLog.of(segments), catalogue_of(*snapshots).snapshots)
+    covered = current_recovery_windows(ChangeLog.of(segments), catalog_of(*snapshots).snapshots)
 
     assert " ".join(f"{each.since:%H:%M}-{each.until:%H:%M}" for each in covered) == times
 
@@ -82,9 +82,12 @@ SAID = {
     "an idle cluster is no delay": (known("03:32"), ""),
     "the end is older than some intervals": (known("03:40"), "warning behind"),
     "not where intervals are long": (known("03:40", terms=replace(RECORDS, interval=2 * MINUTE)), ""),
-    "a log that was turned off is no fault": (known("03:40", terms=RecordingTerms()), "info stopped"),
+    "a log that was turned off is no fault": (known("03:40", terms=RecordingSettings()), "info stopped"),
     "a log that ends in the future would keep alerts away": (known("03:20"), "warning behind"),
-    "it cannot be listed": (replace(known("05:00"), unread=Failure("store.error", "too many")), "warning behind"),
+    "it cannot be listed": (
+        replace(known("05:00"), listing_failure=Failure("store.error", "too many")),
+        "warning behind",
+    ),
     "the recording has not begun yet": (known("03:02", []), ""),
     "the recording never began": (known("03:10", []), "warning stopped"),
     "whoever records knows more than the last listing": (known("03:42:05", recording=recorder("03:42")), ""),
@@ -96,8 +99,8 @@ SAID = {
 
 
 @rows("changes, said", SAID)
-def test_log_is_judged(changes: KnownChanges, said: str) -> None:
-    findings = judge_changes(changes, proven_at=THREE.taken_at)
+def test_log_is_judged(changes: ChangeLogStatus, said: str) -> None:
+    findings = evaluate_change_log(changes, newest_verified_at=THREE.taken_at)
 
     assert ", ".join(sorted(f"{f.severity.value} {f.code.removeprefix('changes.')}" for f in findings)) == said
 
@@ -107,27 +110,27 @@ def test_whoever_records_knows_of_what_is_not_listed_or_stored_yet() -> None:
     same = known("03:42:05", recording=recorder("03:42"))
     other = known("04:02:05", HALF_AN_HOUR, FOUR, recording=recorder("04:02", FOUR))
 
-    assert (len(same.times), same.age, len(other.times), other.age) == (1, 5 * SECOND, 2, 5 * SECOND)
+    assert (len(same.windows), same.age, len(other.windows), other.age) == (1, 5 * SECOND, 2, 5 * SECOND)
     assert other.gaps == ((at("03:30"), FOUR.taken_at),)
-    assert (known("03:30:20", recording=AWAY).goes_on, known("03:20").goes_on) == (True, False)
-    assert known("03:31", recording=AWAY).is_received
+    assert (known("03:30:20", recording=AWAY).is_active, known("03:20").is_active) == (True, False)
+    assert known("03:31", recording=AWAY).is_receiving
 
 
 def test_nothing_is_said_where_nothing_is_recorded() -> None:
     """Changes are off by default, and a store without a log is not missing one."""
     now = THREE.taken_at
 
-    assert known_changes(ChangeLog(), catalogue_of(THREE), RecordingTerms(), seen_at=now, now=now) is None
-    assert known_changes(None, None, RECORDS, seen_at=None, now=now) is None
+    assert change_log_status(ChangeLog(), catalog_of(THREE), RecordingSettings(), observed_at=now, now=now) is None
+    assert change_log_status(None, None, RECORDS, observed_at=None, now=now) is None
 
 
 def test_recorder_says_why_it_stands_still_and_a_gap_how_long_it_is() -> None:
     refused = Failure("etcd.denied", "the user may not read all keys", "Grant it.")
-    gap = Gap(at("03:30"), None, "etcd had compacted before the watch went on")
+    gap = RecordingGap(at("03:30"), None, "etcd had compacted before the watch went on")
     state = RecordingState(at("03:30"), failure=refused, gap=gap, waiting_bytes=900 << 20)
 
-    stopped, open_gap, waiting = judge_changes(known("03:31", recording=state), proven_at=THREE.taken_at)
-    [over] = judge_changes(known("04:10", WITH_A_GAP, FOUR), proven_at=FOUR.taken_at)
+    stopped, open_gap, waiting = evaluate_change_log(known("03:31", recording=state), newest_verified_at=THREE.taken_at)
+    [over] = evaluate_change_log(known("04:10", WITH_A_GAP, FOUR), newest_verified_at=FOUR.taken_at)
 
     assert (stopped.code, open_gap.code, waiting.code) == ("changes.stopped", "changes.gap", "changes.waiting")
     assert (refused.message in stopped.summary, stopped.next_step) == (True, refused.next_step)
@@ -136,8 +139,11 @@ def test_recorder_says_why_it_stands_still_and_a_gap_how_long_it_is() -> None:
 
 
 def rpo(now: str, objective: timedelta = 30 * SECOND, *, has_log: bool = True, **more: Any) -> RpoStatus:
-    ahead, changes = Outlook(next_start_at=at("04:00"), longest_gap=HOUR), known(now, **more) if has_log else None
-    return judge_rpo(catalogue_of(THREE), objective, now=at(now), outlook=ahead, changes=changes)
+    ahead, changes = (
+        ScheduleForecast(next_start_at=at("04:00"), longest_gap=HOUR),
+        known(now, **more) if has_log else None,
+    )
+    return evaluate_rpo(catalog_of(THREE), objective, now=at(now), outlook=ahead, changes=changes)
 
 
 def test_what_would_be_lost_is_what_came_after_the_end_of_the_log() -> None:
@@ -161,25 +167,25 @@ def test_idle_cluster_breaks_no_objective_unless_the_recorder_knows_better() -> 
 def history(now: str, segments: list[Segment], *later: Snapshot, days: int = 1, **more: Any) -> RpoHistory:
     objectives = Objectives(rpo=MINUTE, rpo_share=0.99, window=days * DAY)
     more |= {"policy": RetentionPolicy(), "changes": known(now, segments, *later) if segments else None}
-    return judge_objectives(catalogue_of(THREE, *later), objectives, now=at(now), **more).history
+    return evaluate_objectives(catalog_of(THREE, *later), objectives, now=at(now), **more).history
 
 
 def test_only_the_gap_of_the_log_is_missed() -> None:
     """From 03:30 to 04:01, when the next snapshot was finished, less the minute that may be lost."""
     log = [*HALF_AN_HOUR, segment(FOUR, until=at("05:00"))]
 
-    recorded, without = (history("05:00", each, FOUR, watching_since=THREE.taken_at) for each in (log, []))
+    recorded, without = (history("05:00", each, FOUR, monitored_since=THREE.taken_at) for each in (log, []))
 
-    assert (recorded.missed, recorded.kept, recorded.breaches) == (30 * MINUTE, 90 * MINUTE, 1)
-    assert [(each.begin, each.end) for each in recorded.stretches] == [(at("03:31"), at("04:01"))]
+    assert (recorded.missed, recorded.met, recorded.breaches) == (30 * MINUTE, 90 * MINUTE, 1)
+    assert [(each.start, each.end) for each in recorded.gaps] == [(at("03:31"), at("04:01"))]
     assert (recorded.worst, without.missed, without.worst) == (31 * MINUTE, 119 * MINUTE, 61 * MINUTE)
 
 
 def test_time_in_which_the_store_was_away_is_missed() -> None:
     """The log has no gap there, because it was stored later; the next snapshot tells."""
-    four = compared(FOUR, THREE, late=(LateTime(since=at("03:10"), until=at("03:20")),))
+    four = compared(FOUR, THREE, late=(LatePeriod(since=at("03:10"), until=at("03:20")),))
 
-    past = history("05:00", [segment(THREE, until=at("05:00"))], four, watching_since=THREE.taken_at)
+    past = history("05:00", [segment(THREE, until=at("05:00"))], four, monitored_since=THREE.taken_at)
 
     assert (past.missed, past.breaches, past.worst) == (9 * MINUTE, 1, 10 * MINUTE)
 

@@ -9,12 +9,12 @@ from datetime import datetime, timedelta
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.changes.change_log import ChangeLog, Moment, Segment, SegmentName
-from etcd_dr.domain.changes.retention import KeptLog, covered_segments, removable_segments
-from etcd_dr.domain.retention.policy import ReasonCode, RetentionPlan, RetentionPolicy, decide_retention
-from etcd_dr.domain.snapshots.raised_revisions import revision_of
+from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint, Segment, SegmentName
+from etcd_dr.domain.changes.retention import RetainedLog, redundant_segments, removable_segments
+from etcd_dr.domain.retention.policy import RetentionPlan, RetentionPolicy, RetentionReasonCode, decide_retention
+from etcd_dr.domain.snapshots.revision_bump import revision_of
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalogue import State, catalogue_of, moment, snapshot
+from fakes.catalog import State, catalog_of, moment, snapshot
 from fakes.change_log import compared
 
 NOW = moment("2026-08-20 12:00")
@@ -31,13 +31,13 @@ class Recorded:
 
     def after(self, policy: RetentionPolicy) -> tuple[Recorded, RetentionPlan]:
         """Apply retention to the snapshots, then to the log."""
-        kept = KeptLog(ChangeLog.of(self.segments), KEEP)
-        plan = decide_retention(catalogue_of(*self.snapshots), policy, now=NOW, changes=kept)
+        kept = RetainedLog(ChangeLog.of(self.segments), KEEP)
+        plan = decide_retention(catalog_of(*self.snapshots), policy, now=NOW, changes=kept)
         left = tuple(decision.snapshot for decision in plan.kept)
         gone = {each for one in removable_segments(self.segments, plan.kept_bases, keep=KEEP) for each in one.segments}
         return Recorded(left, tuple(each for each in self.segments if each not in gone)), plan
 
-    def at(self, when: datetime) -> Moment | None:
+    def at(self, when: datetime) -> RestorePoint | None:
         return ChangeLog.of(self.segments).at_time(when, self.snapshots)
 
 
@@ -65,7 +65,7 @@ def test_one_snapshot_a_day_and_the_one_before_carry_the_log() -> None:
     assert [f"{each.taken_at:%d %Hh}" for each in left.snapshots] == ["17 12h", "17 23h", "18 23h", "19 23h", "20 12h"]
     assert left.segments[0].name.until == moment("2026-08-17 12:00")
     reasons = [reason for decision in plan.kept[:2] for reason in decision.reasons]
-    assert [reason.code for reason in reasons] == [ReasonCode.CHANGES] * 2
+    assert [reason.code for reason in reasons] == [RetentionReasonCode.CHANGES] * 2
     assert "point-in-time recovery since 2026-08-17 12:00" in str(reasons[0])
 
 
@@ -84,11 +84,11 @@ def test_what_a_damaged_snapshot_refuted_stays_refuted() -> None:
 
 def test_without_a_log_decisions_are_as_ever() -> None:
     """Nothing is kept for what is not there."""
-    catalogue, policy = catalogue_of(*hourly(3)), RetentionPolicy(keep_last=2)
+    catalog, policy = catalog_of(*hourly(3)), RetentionPolicy(keep_last=2)
 
-    with_none = decide_retention(catalogue, policy, now=NOW, changes=KeptLog(ChangeLog(), KEEP))
+    with_none = decide_retention(catalog, policy, now=NOW, changes=RetainedLog(ChangeLog(), KEEP))
 
-    assert with_none == decide_retention(catalogue, policy, now=NOW)
+    assert with_none == decide_retention(catalog, policy, now=NOW)
 
 
 def test_a_pinned_snapshot_keeps_no_log() -> None:
@@ -100,7 +100,7 @@ def test_a_pinned_snapshot_keeps_no_log() -> None:
     left, _ = Recorded(tuple(snapshots), tuple(segments)).after(RetentionPolicy(keep_last=1))
 
     assert old in left.snapshots
-    assert {segment.stretch for segment in left.segments} == {snapshots[1].id}
+    assert {segment.recording_id for segment in left.segments} == {snapshots[1].id}
 
 
 def test_what_no_snapshot_is_left_for_goes_a_day_later() -> None:
@@ -112,7 +112,7 @@ def test_what_no_snapshot_is_left_for_goes_a_day_later() -> None:
     removals = removable_segments([*old, *young], [newest], keep=KEEP)
 
     assert [removal.segments for removal in removals] == [old]
-    assert not removable_segments(old, [newest], keep=KEEP, doubtful=[str(lost.id)])
+    assert not removable_segments(old, [newest], keep=KEEP, uncertain_ids=[str(lost.id)])
 
 
 def test_nothing_goes_where_no_snapshot_is_proven() -> None:
@@ -128,7 +128,7 @@ def test_small_segments_that_have_grown_together_are_told() -> None:
     small = list(recorded(base, until=NOW - 20 * HOUR))
     (grown,) = recorded(base, until=NOW - 21 * HOUR, step=DAY)
 
-    assert dict(covered_segments([*small, grown])) == dict.fromkeys(small[:3], grown)
+    assert dict(redundant_segments([*small, grown])) == dict.fromkeys(small[:3], grown)
 
 
 @dataclass(frozen=True)
@@ -172,7 +172,7 @@ def test_a_moment_that_could_be_had_can_be_had_after(
         if number != each.hole
     ]
     world = Recorded(tuple(snapshots), tuple(segments))
-    newest = next((each for each in reversed(snapshots) if each.is_proven), snapshots[-1])
+    newest = next((each for each in reversed(snapshots) if each.is_verified), snapshots[-1])
 
     left, _ = world.after(policy)
 

@@ -7,8 +7,8 @@ from dataclasses import replace
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.health.report import member_rows
 from etcd_dr.domain.members.cluster_view import ClusterView
-from etcd_dr.domain.members.observation import Answer, EndpointObservation, MemberMetrics
-from etcd_dr.domain.members.urls import same_place
+from etcd_dr.domain.members.observation import EndpointObservation, MemberMetrics, ProbeResult
+from etcd_dr.domain.members.urls import same_host_port
 from fakes.health_round import observed
 from fakes.observations import CLUSTER_ID, REFUSED, all_list, endpoint_of, healthy, member_id, row
 from rows import rows
@@ -46,39 +46,45 @@ def test_member_that_began_anew_under_its_old_ids_is_foreign() -> None:
         observed("status all leader=none; status m1 leader=m1 revision=1 applied=4 raft_term=2; lists m1 m1")
     )
 
-    assert ([e.endpoint for e in view.foreign], [e.endpoint for e in view.answering]) == ([M1], [M2, M3])
+    assert ([e.endpoint for e in view.foreign], [e.endpoint for e in view.reachable]) == ([M1], [M2, M3])
 
 
 def test_silent_endpoint_belongs_to_the_member_that_advertises_it_and_nothing_is_invented() -> None:
     view, empty = ClusterView.of(observed("silence m3")), ClusterView.of(observed("silence all"))
 
-    assert (view.listed[2].seen, [e.endpoint for e in view.listed[2].tried], view.unlisted_silent) == (None, [M3], ())
-    assert (empty.cluster_id, empty.members, empty.listed, empty.answering) == (None, None, (), ())
-    assert len(empty.unlisted_silent) == 3
+    assert (
+        view.listed[2].observation,
+        [e.endpoint for e in view.listed[2].failed_endpoints],
+        view.unlisted_unreachable,
+    ) == (None, [M3], ())
+    assert (empty.cluster_id, empty.members, empty.listed, empty.reachable) == (None, None, (), ())
+    assert len(empty.unlisted_unreachable) == 3
 
 
 def test_answers_of_two_members_behind_one_url_are_not_mixed() -> None:
     """Each connection may lead to another one: what it says of itself would be taken for the first one's."""
     first, second = healthy().endpoints[:2]
-    metrics = Answer(MemberMetrics(member_id=member_id("m2")))
+    metrics = ProbeResult(MemberMetrics(member_id=member_id("m2")))
 
-    seen = replace(first, status_again=second.status, http=replace(second.http, metrics=metrics)).of_one_member()
+    seen = replace(
+        first, status_again=second.status, http=replace(second.http, metrics=metrics)
+    ).without_other_members()
 
     assert seen.latest_status == first.status.value
     assert (seen.http.metrics.is_known, seen.http.certificate) == (False, second.http.certificate)
     assert seen.other_members == (member_id("m2"),)
-    assert first.of_one_member() is first
+    assert first.without_other_members() is first
 
 
 def asked(url: str, *addresses: str) -> EndpointObservation:
-    return EndpointObservation(url, status=Answer.failed(REFUSED), addresses=addresses)
+    return EndpointObservation(url, status=ProbeResult.failed(REFUSED), addresses=addresses)
 
 
 def silent_rows(*silent: EndpointObservation, listed: tuple[Member, ...]) -> list[tuple[str, str | None]]:
     """Return label and endpoint of each row that does not answer, where m1 alone does and lists these beside itself."""
     seen = all_list(healthy(1), row("m1"), *listed)
     seen = replace(seen, endpoints=(*seen.endpoints, *silent))
-    return [(each.label, each.endpoint) for each in member_rows(seen, ClusterView.of(seen)) if not each.answers]
+    return [(each.label, each.endpoint) for each in member_rows(seen, ClusterView.of(seen)) if not each.is_reachable]
 
 
 def at(host: str) -> Member:
@@ -137,4 +143,4 @@ PLACES = {
 
 @rows("one, other, is_same", PLACES)
 def test_same_place(one: str, other: str, is_same: bool) -> None:
-    assert same_place(one, other) is is_same
+    assert same_host_port(one, other) is is_same

@@ -9,19 +9,27 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.health.log_causes import CAUSES, Cause, find_cause, find_damage, find_removal, log_end, read_log
+from etcd_dr.domain.health.log_causes import (
+    CAUSES,
+    Cause,
+    analyze_log,
+    find_cause,
+    find_damage,
+    find_removal,
+    format_log_excerpt,
+)
 from etcd_dr.hints import ShellCommand, fill_hint, hint, hint_commands
 from rows import rows
 
 
 def codes(log: Sequence[str], **read: Any) -> list[str]:
     """Return the doctor's codes for a log."""
-    return [cause.name for cause in CAUSES if cause.lines_of(log, **read)]
+    return [cause.name for cause in CAUSES if cause.matching_lines(log, **read)]
 
 
 def meaning(log: Sequence[str], **read: Any) -> str:
     """Return what a recovery finds in a log: `cause`, `damage`, `removal`, several or none."""
-    findings = read_log(log, **read)
+    findings = analyze_log(log, **read)
     found = {"cause": find_cause(findings), "damage": find_damage(findings), "removal": find_removal(findings)}
     return " ".join(name for name, finding in found.items() if finding is not None)
 
@@ -93,7 +101,7 @@ def test_log_is_read(log: list[str], code: str, for_a_recovery: str) -> None:
     """A cause keeps a member from being started and damage has it replaced, so each must be one."""
     assert codes(log) == ([f"log.{code}"] if code else [])
     assert meaning(log) == for_a_recovery
-    assert code or read_log(log) == ()
+    assert code or analyze_log(log) == ()
 
 
 @pytest.mark.parametrize(
@@ -102,14 +110,14 @@ def test_log_is_read(log: list[str], code: str, for_a_recovery: str) -> None:
 )
 def test_what_was_said_before_the_last_start_or_stop_counts_no_more(boundary: str) -> None:
     """Somebody renewed the certificate, or simply stopped it: it can be started."""
-    assert read_log([EXPIRED, boundary, "stopped serving"]) == ()
-    assert len(read_log([boundary, EXPIRED])) == 1
+    assert analyze_log([EXPIRED, boundary, "stopped serving"]) == ()
+    assert len(analyze_log([boundary, EXPIRED])) == 1
 
 
 def test_last_cause_counts_and_lines_are_shown_short_and_as_one() -> None:
     """zap puts tabs between its fields, and errors of several parts are written into JSON with their breaks."""
-    found = find_cause(read_log([FULL, "started", EXPIRED]))
-    [long], [broken] = read_log([SERVES, f"{FULL} {'x' * 10_000}"]), read_log([f"warn\t2 errors:\\n\\t* {FULL}"])
+    found = find_cause(analyze_log([FULL, "started", EXPIRED]))
+    [long], [broken] = analyze_log([SERVES, f"{FULL} {'x' * 10_000}"]), analyze_log([f"warn\t2 errors:\\n\\t* {FULL}"])
 
     assert found is not None
     assert found.cause is Cause.CERTIFICATE_EXPIRED
@@ -121,11 +129,11 @@ def test_end_of_a_log_is_the_lines_that_tell_why() -> None:
     """A panic's own words lie above its trace; where nothing is known to tell, the last lines are shown."""
     trace = ["panic: freepages: failed to get all reachable pages", "goroutine 84 [running]:", *["  at x"] * 40]
 
-    assert log_end(trace) == "\nThe log ends with:\n> panic: freepages: failed to get all reachable pages"
+    assert format_log_excerpt(trace) == "\nThe log ends with:\n> panic: freepages: failed to get all reachable pages"
     crash = ["ready", "panic: runtime error: invalid memory address", "", "goroutine 1 [running]:", *["  at x"] * 40]
-    assert log_end(crash).startswith("\nThe log ends with:\n> panic: runtime error")
-    assert log_end(["one", "two"]) == "\nThe log ends with:\n> one\n> two"
-    assert log_end([]) == ""
+    assert format_log_excerpt(crash).startswith("\nThe log ends with:\n> panic: runtime error")
+    assert format_log_excerpt(["one", "two"]) == "\nThe log ends with:\n> one\n> two"
+    assert format_log_excerpt([]) == ""
 
 
 def test_summaries_go_on_after_the_words_before_them() -> None:
@@ -136,7 +144,7 @@ def test_summaries_go_on_after_the_words_before_them() -> None:
 
 
 def test_log_lines_in_a_hint_are_not_commands() -> None:
-    assert hint_commands(log_end(["  etcd-dr health", "two"])) == []
+    assert hint_commands(format_log_excerpt(["  etcd-dr health", "two"])) == []
 
 
 def test_each_line_of_a_filled_in_command_is_a_separate_command() -> None:
@@ -231,5 +239,5 @@ AGES = {
 
 @rows("log, runs, code, for_a_recovery", AGES)
 def test_age_of_a_line_counts(log: list[str], runs: bool, code: str, for_a_recovery: str) -> None:
-    assert codes(log, read_at=NOW, runs=runs) == ([f"log.{code}"] if code else [])
-    assert meaning(log, read_at=NOW, runs=runs) == for_a_recovery
+    assert codes(log, read_at=NOW, is_running=runs) == ([f"log.{code}"] if code else [])
+    assert meaning(log, read_at=NOW, is_running=runs) == for_a_recovery

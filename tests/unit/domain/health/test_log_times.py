@@ -6,7 +6,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from etcd_dr.domain.health.log_times import last_time, lines_since, time_of
+from etcd_dr.domain.health.log_times import last_log_time, lines_since, parse_log_time
 
 NOW = datetime(2026, 8, 20, 12, tzinfo=UTC)
 AT = datetime(2026, 8, 20, 11, 59, 58, 500_000, tzinfo=UTC)
@@ -29,7 +29,7 @@ IN_THE_TEXT = "current time 2026-08-20T03:00:00Z is after 2026-08-19T00:00:00Z"
 )
 def test_every_format_tells_the_same_moment(line: str) -> None:
     """A time that a message is about is not when it was said."""
-    assert time_of(line, read_at=NOW) == AT
+    assert parse_log_time(line, read_at=NOW) == AT
 
 
 NO_TIMES = ['{"level":"warn","ts":"2026-13-99T00:00:00Z"}', f'{{"ts":{10**13 - 1}99,"msg":"x"}}']
@@ -39,7 +39,7 @@ NO_TIMES = ['{"level":"warn","ts":"2026-13-99T00:00:00Z"}', f'{{"ts":{10**13 - 1
     "line", ["goroutine 1 [running]:", f"panic: {IN_THE_TEXT}", "", "E1399 11:59:58.5 1 x.go:1] x", *NO_TIMES]
 )
 def test_what_is_no_time_is_none(line: str) -> None:
-    assert time_of(line, read_at=NOW) is None
+    assert parse_log_time(line, read_at=NOW) is None
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ def test_what_is_no_time_is_none(line: str) -> None:
 def test_year_that_klog_does_not_tell_is_the_last_possible_one(read_at: str, stamp: str, expected: str) -> None:
     line = f"E{stamp}    1842 kubelet.go:3336] x"
 
-    assert time_of(line, read_at=datetime.fromisoformat(read_at)) == datetime.fromisoformat(expected)
+    assert parse_log_time(line, read_at=datetime.fromisoformat(read_at)) == datetime.fromisoformat(expected)
 
 
 def test_plain_text_of_etcd_3_4_counts_as_late_as_it_can_be() -> None:
@@ -89,5 +89,5 @@ def test_line_without_a_time_is_as_old_as_the_one_before_it(log: list[str], sinc
 
 
 def test_last_time_is_that_of_the_last_line_with_one() -> None:
-    assert last_time([line(9), line(3), "goroutine 1 [running]:"], read_at=NOW) == NOW - timedelta(minutes=3)
-    assert last_time(["no time"], read_at=NOW) is None
+    assert last_log_time([line(9), line(3), "goroutine 1 [running]:"], read_at=NOW) == NOW - timedelta(minutes=3)
+    assert last_log_time(["no time"], read_at=NOW) is None

@@ -8,7 +8,7 @@ import pytest
 
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.health.membership import advise
+from etcd_dr.domain.health.membership import membership_advice
 from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers, raft_members_in_log
 from rows import rows
 
@@ -47,7 +47,7 @@ def test_only_what_contradicts_the_cluster_is_found(
 ) -> None:
     wrong = StoredMembers.of(stored, counted, own_id=1).misrecorded(live)
 
-    assert {each.name: each.is_really for each in wrong} == found
+    assert {each.name: each.actual_role for each in wrong} == found
 
 
 STARTED = (
@@ -98,7 +98,7 @@ def test_database_alone_tells_the_members_as_raft_counts_them() -> None:
 def test_advice_on_removed_members_never_costs_a_member(version: str, in_order: tuple[str, ...]) -> None:
     """`member remove` ends each member of 3.6 that has not written them into a raft snapshot, and cures 3.7."""
     found = StoredMembers.of([M1, M2], None, own_id=1).misrecorded([M1])
-    [advice] = advise(found, owner="m1", version=EtcdVersion.parse(version))
+    [advice] = membership_advice(found, owner="m1", version=EtcdVersion.parse(version))
 
     places = [advice.next_step.find(words) for words in in_order]
     assert "m2" in advice.summary
@@ -113,6 +113,6 @@ def test_removed_members_are_no_warning_while_the_upgrade_that_clears_them_is_ah
     """Each restore by etcdctl 3.4 leaves some, and every snapshot after it would warn."""
     gone = StoredMembers.of([M1, M2], None, own_id=1).misrecorded([M1])
 
-    [advice] = advise(gone, owner="m1", version=EtcdVersion.parse(version) if version else None)
+    [advice] = membership_advice(gone, owner="m1", version=EtcdVersion.parse(version) if version else None)
 
-    assert advice.is_note is is_note
+    assert advice.is_informational is is_note

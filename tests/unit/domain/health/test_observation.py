@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.members.observation import ClockReading, Histogram, certainly_apart, increase
+from etcd_dr.domain.members.observation import ClockReading, Histogram, confirmed_skew_seconds, increase
 
 INF = float("inf")
 
@@ -65,4 +65,4 @@ def test_distance_is_what_remains_between_the_farthest_readings(
     readings: tuple[ClockReading, ...], apart: float
 ) -> None:
     """Each reading is the middle of an interval; one that could be anything hides no difference of others."""
-    assert certainly_apart(readings) == pytest.approx(apart)
+    assert confirmed_skew_seconds(readings) == pytest.approx(apart)

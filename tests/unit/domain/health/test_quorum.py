@@ -11,20 +11,27 @@ from hypothesis import strategies as st
 
 from etcd_dr.domain.cluster import quorum_size
 from etcd_dr.domain.members.cluster_view import ClusterView
-from etcd_dr.domain.members.observation import NOT_ASKED
-from etcd_dr.domain.members.quorum import Ballot, Quorum, QuorumVerdict, decide, judge_quorum, may_be_electing
-from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
+from etcd_dr.domain.members.observation import NOT_PROBED
+from etcd_dr.domain.members.quorum import (
+    Quorum,
+    QuorumCounts,
+    QuorumVerdict,
+    decide_quorum,
+    evaluate_quorum,
+    may_be_electing,
+)
+from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from fakes.health_round import observed
 from fakes.observations import all_bent, healthy, member_id
 from rows import rows
 
 
 def verdict_on(orders: str, *misrecorded: MisrecordedMember) -> Quorum:
-    return judge_quorum(ClusterView.of(observed(orders), misrecorded=misrecorded))
+    return evaluate_quorum(ClusterView.of(observed(orders), misrecorded=misrecorded))
 
 
 @st.composite
-def ballots(draw: st.DrawFn) -> Ballot:
+def ballots(draw: st.DrawFn) -> QuorumCounts:
     """Counts that can occur together."""
     voters = draw(st.integers(0, 9))
     answering = draw(st.integers(0, voters))
@@ -32,23 +39,23 @@ def ballots(draw: st.DrawFn) -> Ballot:
     agreeing = draw(st.integers(0, answering))
     behind = draw(st.integers(0, answering))
     asked = draw(st.integers(0, voters)) if anybody else 0
-    return Ballot(
-        voters=draw(st.one_of(st.none(), st.just(voters))) if anybody else None,
-        answering=answering,
+    return QuorumCounts(
+        voters=draw(st.one_of(st.empty(), st.just(voters))) if anybody else None,
+        responding=answering,
         agreeing=agreeing,
-        reads_asked=asked,
-        reads_proven=draw(st.integers(0, asked)),
-        behind_leader=behind,
-        any_answers=anybody,
-        any_names_a_leader=agreeing > 0 or behind > 0 or (anybody and draw(st.booleans())),
+        reads_attempted=asked,
+        reads_confirmed=draw(st.integers(0, asked)),
+        leader_group_size=behind,
+        any_responded=anybody,
+        any_has_leader=agreeing > 0 or behind > 0 or (anybody and draw(st.booleans())),
     )
 
 
 @given(ballots())
-def test_only_an_answered_read_proves_quorum_and_tolerance_is_rafts_arithmetic(ballot: Ballot) -> None:
-    quorum = decide(ballot)
+def test_only_an_answered_read_proves_quorum_and_tolerance_is_rafts_arithmetic(ballot: QuorumCounts) -> None:
+    quorum = decide_quorum(ballot)
 
-    assert quorum.verdict.is_held is (ballot.any_answers and ballot.reads_proven > 0)
+    assert quorum.verdict.has_quorum is (ballot.any_responded and ballot.reads_confirmed > 0)
     if quorum.tolerance is None:
         assert quorum.verdict is not QuorumVerdict.HELD_WITHOUT_TOLERANCE
     else:
@@ -58,17 +65,17 @@ def test_only_an_answered_read_proves_quorum_and_tolerance_is_rafts_arithmetic(b
 
 
 @given(ballots())
-def test_silence_is_never_called_a_loss_and_what_cannot_be_told_says_what_would(ballot: Ballot) -> None:
-    quorum = decide(ballot)
+def test_silence_is_never_called_a_loss_and_what_cannot_be_told_says_what_would(ballot: QuorumCounts) -> None:
+    quorum = decide_quorum(ballot)
 
     assert bool(quorum.would_tell) is (quorum.verdict is QuorumVerdict.CANNOT_TELL)
     if quorum.verdict is QuorumVerdict.LOST_MAY_RETURN:
-        assert ballot.any_answers
-        assert ballot.reads_asked
+        assert ballot.any_responded
+        assert ballot.reads_attempted
         if ballot.voters is None:  # as on Talos, where the member list comes through quorum
-            assert not ballot.any_names_a_leader
+            assert not ballot.any_has_leader
         else:
-            assert ballot.behind_leader < quorum_size(ballot.voters)
+            assert ballot.leader_group_size < quorum_size(ballot.voters)
 
 
 HELD, JUST_HELD = QuorumVerdict.HELD, QuorumVerdict.HELD_WITHOUT_TOLERANCE
@@ -167,7 +174,7 @@ def test_verdict_says_why_or_what_would_tell(orders: str, verdict: QuorumVerdict
 
 
 def test_status_alone_never_makes_quorum_held() -> None:
-    assert judge_quorum(ClusterView.of(all_bent(healthy(), quorum_read=NOT_ASKED))).verdict is OPEN
+    assert evaluate_quorum(ClusterView.of(all_bent(healthy(), quorum_read=NOT_PROBED))).verdict is OPEN
 
 
 @pytest.mark.parametrize(("dead", "may_elect"), [("", True), ("m3", True), ("m2 m3", False)])
@@ -187,7 +194,7 @@ def test_learner_that_is_called_a_voter_brings_no_quorum_back() -> None:
 
 def test_worse_of_two_readings_counts_for_the_tolerance() -> None:
     """With the one in dispute silent, the list lets nobody else fail, whatever raft would allow."""
-    learns = MisrecordedMember(member_id("m4"), "m4", Misrecorded.LEARNER)
+    learns = MisrecordedMember(member_id("m4"), "m4", ActualRole.LEARNER)
 
     by_raft = verdict_on(f"{CALLED_VOTER}; fail m2 quorum_read; silence m3", learns)
     by_list = verdict_on(f"{CALLED_VOTER}; silence m4", learns)
@@ -198,7 +205,7 @@ def test_worse_of_two_readings_counts_for_the_tolerance() -> None:
 
 def test_promoted_member_that_is_listed_as_a_learner_votes() -> None:
     """etcd 3.6 believes a database that calls it a learner for ever; raft counts its vote."""
-    quorum = verdict_on("of 3 learners=1; silence m4", MisrecordedMember(member_id("m4"), "m4", Misrecorded.VOTER))
+    quorum = verdict_on("of 3 learners=1; silence m4", MisrecordedMember(member_id("m4"), "m4", ActualRole.VOTER))
 
     assert (quorum.voters, quorum.needed, quorum.tolerance) == (4, 3, 0)
     assert "m4 is listed as a learner but votes" in quorum.reason

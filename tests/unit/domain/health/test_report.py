@@ -133,7 +133,7 @@ def test_row_has_quota_lag_and_certificate_and_a_member_that_nobody_watches_has_
 
     assert (shown.revision_lag, shown.applied_lag, shown.db_quota_bytes) == (10, 10, 2 << 30)
     assert shown.certificate_not_after == MORNING + timedelta(days=3)
-    assert (lonely.label, lonely.answers, lonely.is_configured, lonely.endpoint) == ("m3", False, False, None)
+    assert (lonely.label, lonely.is_reachable, lonely.is_configured, lonely.endpoint) == ("m3", False, False, None)
 
 
 def test_members_that_answer_on_their_own_machine_only_are_not_called_down() -> None:
@@ -143,7 +143,7 @@ def test_members_that_answer_on_their_own_machine_only_are_not_called_down() -> 
     report = health_report(all_list(observed("unwatch m2; unwatch m3"), *listed), cluster="prod")
 
     assert told(report.findings) == "info member.unwatched"
-    assert [member.was_asked for member in report.members] == [True, False, False]
+    assert [member.was_queried for member in report.members] == [True, False, False]
 
 
 def test_thresholds_are_numbers_that_can_be_overridden_one_by_one() -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import subprocess
 
-from etcd_dr.domain.nodes.keys import describe_files, read_flags, read_public_parts
+from etcd_dr.domain.nodes.keys import fingerprint_node_files, fingerprint_pem, read_flags
 from etcd_dr.domain.records import canonical_json
 from fakes.node_keys import NodeAuthority, NodeKey
 
@@ -32,14 +32,14 @@ def test_key_has_in_every_form_the_fingerprint_that_openssl_gives_it() -> None:
     der = subprocess.run(command, input=KEY.pkcs8, capture_output=True, check=True).stdout
 
     for form in (KEY.pkcs8, KEY.traditional, KEY.public, KEY.certificate):
-        assert [part.key for part in read_public_parts(form)] == [hashlib.sha256(der).hexdigest()]
+        assert [part.key for part in fingerprint_pem(form)] == [hashlib.sha256(der).hexdigest()]
 
 
 def test_every_key_of_a_file_counts_and_what_is_none_does_not() -> None:
     """A file of public keys may name several, and may have been damaged in between."""
     damaged = b"-----BEGIN PUBLIC KEY-----\nAAAA\n-----END PUBLIC KEY-----\n"
 
-    parts = read_public_parts(KEY.public + damaged + b"# a word\n" + OTHER.public)
+    parts = fingerprint_pem(KEY.public + damaged + b"# a word\n" + OTHER.public)
 
     assert [part.key for part in parts] == [KEY.fingerprint, OTHER.fingerprint]
 
@@ -71,10 +71,10 @@ def test_manifest_says_which_keys_sign_and_which_are_accepted() -> None:
         "/keys/secret": KEY.pkcs8,
     }
 
-    node = describe_files("cp1", files)
+    node = fingerprint_node_files("cp1", files)
 
-    assert node.signing == {KEY.fingerprint}
-    assert node.accepted == {KEY.fingerprint, OTHER.fingerprint}
+    assert node.signing_keys == {KEY.fingerprint}
+    assert node.verification_keys == {KEY.fingerprint, OTHER.fingerprint}
 
 
 def test_certificates_that_sign_nothing_are_no_authorities() -> None:
@@ -86,7 +86,7 @@ def test_certificates_that_sign_nothing_are_no_authorities() -> None:
         "/pki/ca.key": authority.key.pkcs8,
     }
 
-    node = describe_files("cp1", files)
+    node = fingerprint_node_files("cp1", files)
 
     assert [file.path for file in node.authorities] == ["/pki/ca.crt"]
     assert node.token_keys == ()
@@ -94,7 +94,7 @@ def test_certificates_that_sign_nothing_are_no_authorities() -> None:
 
 def test_nothing_secret_is_kept() -> None:
     """A manifest is read by everybody who may list a bucket."""
-    kept = canonical_json(describe_files("cp1", {"/pki/sa.key": KEY.pkcs8})).decode()
+    kept = canonical_json(fingerprint_node_files("cp1", {"/pki/sa.key": KEY.pkcs8})).decode()
 
     assert "PRIVATE" not in kept
     assert len(kept) < 250
@@ -105,6 +105,6 @@ def test_authorities_of_the_whole_world_are_left_out() -> None:
     world = {f"/etc/ssl/certs/{number}.pem": NodeAuthority().certificate for number in range(17)}
     bundle = {"/etc/ssl/cert.pem": b"".join(world.values())}
 
-    node = describe_files("cp1", {**world, **bundle, "/pki/ca.crt": NodeAuthority().certificate})
+    node = fingerprint_node_files("cp1", {**world, **bundle, "/pki/ca.crt": NodeAuthority().certificate})
 
     assert [file.path for file in node.authorities] == ["/pki/ca.crt"]

@@ -6,7 +6,7 @@ import subprocess
 
 import pytest
 
-from etcd_dr.domain.nodes.platforms import platform_named
+from etcd_dr.domain.nodes.platforms import get_platform
 from etcd_dr.hints import hint_commands
 from fakes.health_round import judged
 
@@ -25,7 +25,7 @@ TALOS_HAS_NO = ("etcdctl", "journalctl", "crictl", "kubeadm", "systemctl")
 )
 def test_process_is_seen_as_the_platform_shows_it(platform: str, word: str) -> None:
     """A silent member's next step is the first thing that anybody pastes."""
-    assert word in platform_named(platform).see_the_process("https://10.0.0.2:2379")
+    assert word in get_platform(platform).process_status_commands("https://10.0.0.2:2379")
 
 
 @pytest.mark.parametrize("platform", ["talos", "static-pod", "systemd", "local", ""])
@@ -41,12 +41,12 @@ def test_no_finding_of_a_silent_cluster_names_another_platform(platform: str) ->
 
 @pytest.mark.parametrize("name", ["talos", "static-pod", "systemd", "local", "pods", "k3s", "rke2", ""])
 def test_independent_commands_are_on_separate_lines(name: str) -> None:
-    platform = platform_named(name)
+    platform = get_platform(name)
     commands = [
         platform.process_and_log,
         platform.start_and_log,
         platform.stop_etcd,
-        platform.make_room_by_hand(),
+        platform.clear_nospace_commands(),
         platform.etcdctl("https://10.0.0.2:2379", "endpoint", "hashkv"),
     ]
 
@@ -55,7 +55,7 @@ def test_independent_commands_are_on_separate_lines(name: str) -> None:
 
 def test_etcdctl_of_kubeadm_runs_in_the_container() -> None:
     """kubeadm installs no etcdctl on a node; etcd's image has one."""
-    command = platform_named("static-pod").etcdctl("https://10.0.0.1:2379", "defrag")
+    command = get_platform("static-pod").etcdctl("https://10.0.0.1:2379", "defrag")
 
     assert command.startswith("crictl exec $(crictl ps -q --name '^etcd$') etcdctl --cacert=/etc/kubernetes/pki/etcd/")
     assert command.endswith("--endpoints=https://10.0.0.1:2379 defrag")
@@ -73,33 +73,33 @@ def test_etcdctl_of_kubeadm_runs_in_the_container() -> None:
 @pytest.mark.parametrize("endpoint", ["10.0.0.2:50000", "https://10.0.0.2:2379"])
 def test_talosctl_has_the_same_in_its_own_words(endpoint: str, words: tuple[str, ...], command: str) -> None:
     """Also where the endpoint is a Talos node and no etcd URL."""
-    assert platform_named("talos").etcdctl(endpoint, *words) == command
+    assert get_platform("talos").etcdctl(endpoint, *words) == command
 
 
 def test_talos_promotes_no_learner_by_hand_and_goes_back_with_talosctl() -> None:
-    talos = platform_named("talos")
+    talos = get_platform("talos")
 
-    assert "promote beef" not in talos.promote("beef")
-    assert "remove-member beef" in talos.promote("beef")
+    assert "promote beef" not in talos.promote_hint("beef")
+    assert "remove-member beef" in talos.promote_hint("beef")
     assert talos.downgrade("enable 3.5") == "talosctl -n NODE etcd downgrade enable 3.5"
     assert talos.downgrade("cancel") == "talosctl -n NODE etcd downgrade cancel"
-    assert not any(word in talos.run_release("3.5") for word in TALOS_HAS_NO)
+    assert not any(word in talos.change_version_hint("3.5") for word in TALOS_HAS_NO)
 
 
 @pytest.mark.parametrize("name", ["talos", "static-pod", "systemd", "local", "pods", "k3s", "rke2", ""])
 def test_advice_is_a_complete_hint_with_valid_commands(name: str) -> None:
-    platform = platform_named(name)
+    platform = get_platform(name)
     hints = [
-        platform.add_member(),
-        platform.join_anew(),
-        platform.promote("beef"),
-        platform.renew("server"),
-        platform.renew("client"),
+        platform.add_member_hint(),
+        platform.rejoin_hint(),
+        platform.promote_hint("beef"),
+        platform.renew_certificate_hint("server"),
+        platform.renew_certificate_hint("client"),
         platform.renew_all,
-        platform.renew_raft_snapshots(),
-        platform.run_release("3.5.26"),
+        platform.force_raft_snapshot_hint(),
+        platform.change_version_hint("3.5.26"),
     ]
-    commands = [platform.see_the_process(), platform.start_etcd, platform.stop_etcd, platform.restart_etcd]
+    commands = [platform.process_status_commands(), platform.start_etcd, platform.stop_etcd, platform.restart_etcd]
     commands += [command for text in hints for command in hint_commands(text)]
 
     syntax_check = subprocess.run(["sh", "-n"], input="\n".join(commands), capture_output=True, text=True, check=False)

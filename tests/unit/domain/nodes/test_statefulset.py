@@ -37,4 +37,4 @@ def test_flags_are_filled_in_or_known_to_be_hidden(command: Any, variable: Any, 
 
     found = StatefulSet(made.document).command("etcd-1", VALUES, running={"status": {"podIP": "10.1.0.7"}})
 
-    assert (None if found.hidden else " ".join(found.arguments)) == arguments
+    assert (None if found.uncertainty else " ".join(found.arguments)) == arguments

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.nodes.talos import etcd_quota_bytes, forces_new_cluster, started_with
+from etcd_dr.domain.nodes.talos import etcd_quota_bytes, extra_flags, forces_new_cluster
 
 
 def spec(name: str, said: object) -> dict[str, object]:
@@ -43,11 +43,11 @@ def test_arguments_are_told_as_etcd_gets_them() -> None:
     """Those without a value are none."""
     extra = {"force-new-cluster": True, "quota-backend-bytes": {"values": ["1", "2"]}, "metrics": []}
 
-    assert started_with({"extraArgs": extra}) == ("--force-new-cluster=True", "--quota-backend-bytes=2")
+    assert extra_flags({"extraArgs": extra}) == ("--force-new-cluster=True", "--quota-backend-bytes=2")
 
 
 @pytest.mark.parametrize("said", [None, "text", {"extraArgs": None}, {}])
 def test_spec_without_arguments_says_nothing(said: object) -> None:
     assert etcd_quota_bytes(said) == 2 << 30
     assert not forces_new_cluster(said)
-    assert started_with(said) == ()
+    assert extra_flags(said) == ()

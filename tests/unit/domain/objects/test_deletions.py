@@ -12,19 +12,24 @@ from datetime import timedelta
 import pytest
 
 from etcd_dr.domain.database import KeyVersion
-from etcd_dr.domain.objects.deletions import ObjectDeletion, Recent, recent_deletions
-from etcd_dr.domain.objects.holds import Hold, made_anew, way_past_webhook, what_holds
-from etcd_dr.domain.objects.inventory import (
-    Collection,
-    Counts,
-    SnapshotObjects,
-    Vanished,
-    count_objects,
-    hit_hardest,
-    lost_by_namespace,
-    vanished,
+from etcd_dr.domain.objects.blockers import (
+    ObjectBlocker,
+    diagnose_stuck_deletion,
+    explain_recreated_pvc,
+    webhook_failure_hint,
 )
-from etcd_dr.domain.objects.resources import Resource
+from etcd_dr.domain.objects.deletions import ObjectDeletion, RecentDeletions, find_recent_deletions
+from etcd_dr.domain.objects.inventory import (
+    NamespaceLoss,
+    ObjectCollection,
+    ObjectCounts,
+    SnapshotObjects,
+    count_deletions_by_namespace,
+    count_objects,
+    find_namespace_losses,
+    rank_affected_namespaces,
+)
+from etcd_dr.domain.objects.resources import ApiResource
 from fakes.clock import MORNING
 from fakes.etcd_history import key_value
 from fakes.objects import document, entry
@@ -42,7 +47,7 @@ OBJECTS = {
 }
 
 
-def recent(story: str) -> Recent:
+def recent(story: str) -> RecentDeletions:
     written = []
     for revision, word in enumerate(story.split(), start=1):
         verb, (name, is_timed, seconds) = word[0], word[1:].partition("@")
@@ -51,7 +56,7 @@ def recent(story: str) -> Recent:
         key, value = entry(OBJECTS[name], **(told[verb] if is_timed or verb == "!" else {}))
         version = KeyVersion(key, revision, value, revision, 1 if verb == "+" else 2)
         written.append(KeyVersion(key, revision, None) if verb == "-" else version)
-    return recent_deletions(reversed(written))
+    return find_recent_deletions(reversed(written))
 
 
 def deletion(story: str, name: str = "cm") -> ObjectDeletion:
@@ -76,16 +81,16 @@ DELETIONS = {
 def test_deletion_has_its_last_good_state(story: str, name: str, before: int, ended: int, said: str) -> None:
     gone = deletion(story, name)
 
-    assert (gone.before, gone.ended) == (before, ended)
-    assert gone.went_with + "going" * gone.is_going + "back" * gone.is_back == said
-    assert gone.went_with or gone.begun == before + 1
+    assert (gone.last_good_revision, gone.end_revision) == (before, ended)
+    assert gone.deleted_with + "going" * gone.is_terminating + "back" * gone.is_recreated == said
+    assert gone.deleted_with or gone.start_revision == before + 1
 
 
 def test_what_lives_or_comes_and_goes_by_itself_is_no_deletion() -> None:
     """But for custom resources that happen to have such a name."""
     key = b"/registry/example.com/events/shop/a"
 
-    assert recent("+cm ~cm -event -lease -party").deletions == {key: ObjectDeletion(key, 5, 4, ended=5)}
+    assert recent("+cm ~cm -event -lease -party").deletions == {key: ObjectDeletion(key, 5, 4, end_revision=5)}
 
 
 TIMES = {
@@ -102,12 +107,12 @@ def test_time_of_a_deletion_is_that_of_the_next_write_with_one(story: str, secon
 
 
 def test_clock_begins_with_the_first_write_that_tells_a_time() -> None:
-    clock = recent("~cm ~lease@0 -cm ~lease@10").clock
+    clock = recent("~cm ~lease@0 -cm ~lease@10").revision_times
 
-    assert (clock.covers(1), clock.covers(2), recent("-cm").clock.time_of(5)) == (False, True, None)
+    assert (clock.covers(1), clock.covers(2), recent("-cm").revision_times.time_of(5)) == (False, True, None)
 
 
-def counted(objects: str, *, sealed: bool = False, prefixes: Mapping[str, str] | None = None) -> Counts:
+def counted(objects: str, *, sealed: bool = False, prefixes: Mapping[str, str] | None = None) -> ObjectCounts:
     """Count objects that are said as `KIND NAMESPACE NUMBER, ...`, with `-` for no namespace; `prefixes` have more."""
     live = []
     for prefix, said in {"/registry": objects, **(prefixes or {})}.items():
@@ -119,16 +124,16 @@ def counted(objects: str, *, sealed: bool = False, prefixes: Mapping[str, str] |
     return count_objects(live)
 
 
-def lost(namespace: str, *, is_gone: bool = False, prefix: str = "/registry", **kinds: int) -> Vanished:
-    return Vanished(namespace, tuple(kinds.items()), is_gone=is_gone, prefix=prefix)
+def lost(namespace: str, *, is_gone: bool = False, prefix: str = "/registry", **kinds: int) -> NamespaceLoss:
+    return NamespaceLoss(namespace, tuple(kinds.items()), is_gone=is_gone, prefix=prefix)
 
 
 def test_objects_are_counted_by_kind_and_namespace() -> None:
     """What is no object of the API does not count."""
     assert count_objects((key, memoryview(b"")) for key in (b"/registry/masterleases/a", b"compact_rev_key")) == {}
     assert counted("Deployment shop 3, Namespace - 2") == {
-        Collection("shop", "deployments", "Deployment", "apps"): 3,
-        Collection("", "namespaces", "Namespace", ""): 2,
+        ObjectCollection("shop", "deployments", "Deployment", "apps"): 3,
+        ObjectCollection("", "namespaces", "Namespace", ""): 2,
     }
 
 
@@ -149,24 +154,27 @@ VANISHED = {
 
 
 @rows("before, after, told", VANISHED)
-def test_what_vanished_is_told_by_namespace(before: str, after: str, told: list[Vanished]) -> None:
-    assert vanished(counted(before), counted(after)) == tuple(told)
+def test_what_vanished_is_told_by_namespace(before: str, after: str, told: list[NamespaceLoss]) -> None:
+    assert find_namespace_losses(counted(before), counted(after)) == tuple(told)
 
 
 def test_objects_that_become_encrypted_have_not_vanished() -> None:
     """The kind of an encrypted object is a guess by its key."""
     objects = "Deployment shop 5, ClusterRole - 2"
 
-    assert vanished(counted(objects), counted(objects, sealed=True)) == ()
+    assert find_namespace_losses(counted(objects), counted(objects, sealed=True)) == ()
 
 
 def test_custom_resources_are_missed_whatever_they_are_called() -> None:
     """Longhorn's Nodes hold what no kubelet makes again, and three Services that are gone may be Knative's."""
-    nodes = {Collection("", "nodes", "Node", group): 3 for group in ("", "longhorn.io")}
-    own, custom = (Collection("shop", "services", "Service", group) for group in ("", "serving.knative.dev"))
+    nodes = {ObjectCollection("", "nodes", "Node", group): 3 for group in ("", "longhorn.io")}
+    own, custom = (ObjectCollection("shop", "services", "Service", group) for group in ("", "serving.knative.dev"))
 
-    assert vanished(nodes, {}) == (lost("", Node=3),)
-    assert vanished({own: 5, custom: 3}, {own: 1})[0].kinds == (("Service", 4), ("Service.serving.knative.dev", 3))
+    assert find_namespace_losses(nodes, {}) == (lost("", Node=3),)
+    assert find_namespace_losses({own: 5, custom: 3}, {own: 1})[0].kinds == (
+        ("Service", 4),
+        ("Service.serving.knative.dev", 3),
+    )
 
 
 def test_clusters_that_share_an_etcd_are_counted_apart() -> None:
@@ -174,16 +182,18 @@ def test_clusters_that_share_an_etcd_are_counted_apart() -> None:
     empty, full = "Namespace - 2", "Namespace - 2, ConfigMap shop 5"
     before, after = (counted("", prefixes={"/k8s/a": a, "/k8s/b": b}) for a, b in ((full, empty), (empty, full)))
 
-    assert vanished(before, after) == (lost("shop", is_gone=True, prefix="/k8s/a", ConfigMap=5),)
+    assert find_namespace_losses(before, after) == (lost("shop", is_gone=True, prefix="/k8s/a", ConfigMap=5),)
 
 
 def test_namespace_that_several_clusters_lost_counts_once() -> None:
     """It is named by all that it lost, wherever that was."""
-    before = {Collection("shop", "configmaps", "ConfigMap", "", prefix): n for prefix, n in (("/a", 50), ("/b", 1))}
-    before[Collection("cart", "configmaps", "ConfigMap", "", "/a")] = 20
+    before = {
+        ObjectCollection("shop", "configmaps", "ConfigMap", "", prefix): n for prefix, n in (("/a", 50), ("/b", 1))
+    }
+    before[ObjectCollection("cart", "configmaps", "ConfigMap", "", "/a")] = 20
     then, now = SnapshotObjects("1", MORNING, before), SnapshotObjects("2", MORNING, {})
 
-    assert now.compared_with(then).hit_hardest == ("shop", "cart")
+    assert now.compared_with(then).most_affected_namespaces == ("shop", "cart")
 
 
 def test_nothing_is_counted_where_etcd_serves_something_else() -> None:
@@ -204,15 +214,15 @@ def test_namespaces_that_lost_little_beside_the_others_are_not_named() -> None:
     changes = [KeyVersion(b"/registry/configmaps/back/one", 9, b"there again")]
     changes += [KeyVersion(key, 8, None) for key in [*deleted, *(b"/registry/configmaps/back/one" for _ in range(90))]]
 
-    assert hit_hardest(lost_by_namespace(changes)) == ("shop", "cart")
-    assert hit_hardest({}) == ()
+    assert rank_affected_namespaces(count_deletions_by_namespace(changes)) == ("shop", "cart")
+    assert rank_affected_namespaces({}) == ()
 
 
-NAMESPACES = Resource("", "v1", "Namespace", "namespaces", is_namespaced=False)
-WIDGETS = Resource("example.com", "v1", "Widget", "widgets", is_namespaced=True)
-CLAIMS = Resource("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims", is_namespaced=True)
-VOLUMES = Resource("", "v1", "PersistentVolume", "persistentvolumes", is_namespaced=False)
-DEFINITIONS = Resource("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "crds", is_namespaced=False)
+NAMESPACES = ApiResource("", "v1", "Namespace", "namespaces", is_namespaced=False)
+WIDGETS = ApiResource("example.com", "v1", "Widget", "widgets", is_namespaced=True)
+CLAIMS = ApiResource("", "v1", "PersistentVolumeClaim", "persistentvolumeclaims", is_namespaced=True)
+VOLUMES = ApiResource("", "v1", "PersistentVolume", "persistentvolumes", is_namespaced=False)
+DEFINITIONS = ApiResource("apiextensions.k8s.io", "v1", "CustomResourceDefinition", "crds", is_namespaced=False)
 
 # As the namespace controller of Kubernetes 1.20.2 wrote them.
 CONDITIONS = {
@@ -225,20 +235,20 @@ CONDITIONS = {
 }
 
 
-def hold_of_namespace(ending: str) -> Hold:
+def hold_of_namespace(ending: str) -> ObjectBlocker:
     """The conditions whose name ends so are true; the controller leaves the others there, as False."""
     told = [{"type": name, "message": said, "status": str(name.endswith(ending))} for name, said in CONDITIONS.items()]
     live = document("Namespace/shop", spec={"finalizers": ["kubernetes"]}, status={"conditions": told})
-    return what_holds(live, NAMESPACES)
+    return diagnose_stuck_deletion(live, NAMESPACES)
 
 
 def test_namespace_is_held_by_an_api_without_a_server_or_by_what_is_left_in_it() -> None:
     api, left = hold_of_namespace("Failure"), hold_of_namespace("Remaining")
 
     assert ("v1beta1.metrics.k8s.io" in api.cause, "finalizer" in "".join(api)) == (True, False)
-    assert "kubectl delete apiservice v1beta1.metrics.k8s.io" in api.way_on
+    assert "kubectl delete apiservice v1beta1.metrics.k8s.io" in api.next_step
     assert all(each in left.cause for each in ("widgets.example.com (2)", "example.com/hold (2)", "pvc-protection (1)"))
-    assert "kubectl get persistentvolumeclaims,widgets.example.com -n shop" in left.way_on
+    assert "kubectl get persistentvolumeclaims,widgets.example.com -n shop" in left.next_step
     assert hold_of_namespace("none of them") == ("", "")
 
 
@@ -246,13 +256,15 @@ def test_webhook_that_does_not_answer_is_named() -> None:
     """Its pods may never come back. What a webhook answers is no reason to delete it."""
     missing = 'Internal error occurred: failed calling webhook "policy.example.com": service "gone" not found'
 
-    assert "policy.example.com" in way_past_webhook(missing)
-    assert way_past_webhook('admission webhook "policy.example.com" denied the request') == ""
+    assert "policy.example.com" in webhook_failure_hint(missing)
+    assert webhook_failure_hint('admission webhook "policy.example.com" denied the request') == ""
 
 
 def test_way_past_a_finalizer_takes_off_that_one_alone() -> None:
     """Beside it may be one that keeps data."""
-    way_on = what_holds(document("Widget", finalizers=["other.com/x", "example.com/hold"]), WIDGETS).way_on
+    way_on = diagnose_stuck_deletion(
+        document("Widget", finalizers=["other.com/x", "example.com/hold"]), WIDGETS
+    ).next_step
 
     path = '"path":"/metadata/finalizers/1"'
     patch = f'[{{"op":"test",{path},"value":"example.com/hold"}},{{"op":"remove",{path}}}]'
@@ -275,14 +287,16 @@ def test_finalizer_that_keeps_data_is_never_taken_off_by_hand(finalizer: str) ->
     """The disk of a running database would go with it."""
     resource, command = KEEP_DATA[finalizer]
 
-    cause, way_on = what_holds({"metadata": {"name": "a", "finalizers": [finalizer]}}, resource)
+    cause, way_on = diagnose_stuck_deletion({"metadata": {"name": "a", "finalizers": [finalizer]}}, resource)
 
     assert (finalizer in cause, command in way_on, "/metadata/finalizers" in way_on) == (True, True, False)
 
 
 def test_claim_on_a_new_disk_leads_back_to_the_old_one_and_loses_neither() -> None:
     """Both volumes are kept before anything is deleted."""
-    hold = made_anew(claim="data-db-0", namespace="shop", old_volume="old", new_volume="new", user=("db", 3))
+    hold = explain_recreated_pvc(
+        claim="data-db-0", namespace="shop", old_volume="old", new_volume="new", stateful_set=("db", 3)
+    )
 
     steps = [
         "kubectl patch pv old new",
@@ -291,5 +305,5 @@ def test_claim_on_a_new_disk_leads_back_to_the_old_one_and_loses_neither() -> No
         "kubectl patch pv old -p",
         "kubectl scale statefulset db -n shop --replicas=3",
     ]
-    places = [hold.way_on.index(step) for step in steps]
+    places = [hold.next_step.index(step) for step in steps]
     assert places == sorted(places)

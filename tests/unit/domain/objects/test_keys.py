@@ -7,16 +7,16 @@ import pytest
 from etcd_dr.domain.object_keys import (
     ANY_PREFIX,
     ClusterKeys,
-    KeyPlace,
+    ParsedObjectKey,
+    detect_cluster_prefixes,
     events_folder,
+    guess_prefix,
     is_event,
-    likely_prefix,
-    normal_prefix,
+    normalize_etcd_prefix,
     possible_prefixes,
-    prefixes_among,
 )
+from etcd_dr.domain.objects.selector import ObjectSelector, kind_display_names, matches_kind, parse_names
 from etcd_dr.domain.objects.stored import StoredObject, read_object
-from etcd_dr.domain.objects.wanted import Wanted, is_kind, kind_names, parse_names
 from fakes.objects import entry, found
 from rows import rows
 
@@ -48,7 +48,7 @@ def test_a_key_says_its_collection_and_its_place(key: str, place: str) -> None:
     collection, rest = place.split()
     resource, _, group = collection.partition(".")
 
-    assert ANY_PREFIX.place_of(key.encode()) == KeyPlace(resource, group, tuple(rest.split("/")))
+    assert ANY_PREFIX.parse_key(key.encode()) == ParsedObjectKey(resource, group, tuple(rest.split("/")))
 
 
 NOTES = ("masterleases/10.0.0.1", "peerserverleases/apiserver-1", "ranges/serviceips", "health", "services/specs")
@@ -57,7 +57,7 @@ NOTES = ("masterleases/10.0.0.1", "peerserverleases/apiserver-1", "ranges/servic
 @pytest.mark.parametrize("key", ["compact_rev_key", "/", "", *(f"/registry/{each}" for each in NOTES)])
 def test_what_is_no_object_of_the_api_has_no_place(key: str) -> None:
     """The API servers' own notes are never restored, sealed or not."""
-    assert ANY_PREFIX.place_of(key.encode()) is None
+    assert ANY_PREFIX.parse_key(key.encode()) is None
     assert read_object(key.encode(), b"k8s:enc:aescbc:v1:key1:sealed") is None
 
 
@@ -68,7 +68,10 @@ def test_prefixes_are_known_by_the_namespaces_of_every_cluster(prefixes: str) ->
     names = ("default", "kube-system", "shop")
     marks = [f"{prefix}/namespaces/{name}".encode() for prefix in prefixes.split(",") for name in names]
 
-    assert (prefixes_among([*others, *marks]), prefixes_among(others)) == (tuple(prefixes.split(",")), ())
+    assert (detect_cluster_prefixes([*others, *marks]), detect_cluster_prefixes(others)) == (
+        tuple(prefixes.split(",")),
+        (),
+    )
 
 
 POSSIBLE = {
@@ -88,32 +91,32 @@ def test_a_cluster_inside_another_is_looked_for_up_to_the_collection(key: str, p
 @pytest.mark.parametrize(
     ("prefix", "key", "place"),
     [
-        ("/k8s/prod", "/k8s/prod/configmaps/shop/a", KeyPlace("configmaps", "", ("shop", "a"))),
-        ("/k8s/prod", "/k8s/prod/example.com/widgets/shop/a", KeyPlace("widgets", "example.com", ("shop", "a"))),
+        ("/k8s/prod", "/k8s/prod/configmaps/shop/a", ParsedObjectKey("configmaps", "", ("shop", "a"))),
+        ("/k8s/prod", "/k8s/prod/example.com/widgets/shop/a", ParsedObjectKey("widgets", "example.com", ("shop", "a"))),
         ("/k8s/prod", "/k8s/prod/ranges/serviceips", None),
         ("/k8s/prod", "/k8s/production/configmaps/shop/a", None),
-        ("/prod.example", "/prod.example/secrets/shop/a", KeyPlace("secrets", "", ("shop", "a"))),
+        ("/prod.example", "/prod.example/secrets/shop/a", ParsedObjectKey("secrets", "", ("shop", "a"))),
         ("/tenant-00", "/tenant-01/configmaps/shop/a", None),
-        ("", "/configmaps/shop/a", KeyPlace("configmaps", "", ("shop", "a"))),
-        ("/kubernetes.io", "/openshift.io/routes/shop/a", KeyPlace("routes", "", ("shop", "a"))),
+        ("", "/configmaps/shop/a", ParsedObjectKey("configmaps", "", ("shop", "a"))),
+        ("/kubernetes.io", "/openshift.io/routes/shop/a", ParsedObjectKey("routes", "", ("shop", "a"))),
         ("/registry", "/openshift.io/routes/shop/a", None),
     ],
 )
-def test_key_is_of_one_cluster_alone(prefix: str, key: str, place: KeyPlace | None) -> None:
+def test_key_is_of_one_cluster_alone(prefix: str, key: str, place: ParsedObjectKey | None) -> None:
     """OpenShift's two API servers are one cluster."""
-    assert ClusterKeys(prefix).place_of(key.encode()) == place
+    assert ClusterKeys(prefix).parse_key(key.encode()) == place
 
 
 @pytest.mark.parametrize(("said", "prefix"), [("registry", "/registry"), ("/k8s/prod/", "/k8s/prod"), ("/", "")])
 def test_prefix_is_taken_as_the_api_server_takes_it(said: str, prefix: str) -> None:
-    assert normal_prefix(said) == prefix
+    assert normalize_etcd_prefix(said) == prefix
 
 
 def test_prefix_of_a_cluster_that_lacks_its_marks_is_guessed() -> None:
     """What vanished is told by it, and OpenShift's two are one."""
     keys = [b"/registry/pods/shop/a", b"/openshift.io/routes/shop/a", b"/own/pods/shop/a"]
 
-    assert [likely_prefix(key) for key in keys] == ["/registry", "/kubernetes.io", "/own"]
+    assert [guess_prefix(key) for key in keys] == ["/registry", "/kubernetes.io", "/own"]
 
 
 @pytest.mark.parametrize(
@@ -151,11 +154,13 @@ KINDS = {
 @pytest.mark.parametrize(("word", "kind"), [(word, kind) for kind, words in KINDS.items() for word in words.split()])
 def test_word_means_one_kind_as_kubectl_takes_it(word: str, kind: str) -> None:
     """Kubernetes' own where no group is said, and the same of an object of which only the key is left."""
-    places = {each: ANY_PREFIX.place_of(entry(each)[0]) for each in KINDS if each}
+    places = {each: ANY_PREFIX.parse_key(entry(each)[0]) for each in KINDS if each}
 
-    by_value = {each for each in places if is_kind(word, found(each))}
-    by_kind = {each for each, place in places.items() if Wanted(kinds=(word,)).may_be_at(place)}
-    by_name = {each for each, place in places.items() if Wanted(names=((word, "a"),)).may_be_at(place)}
+    by_value = {each for each in places if matches_kind(word, found(each))}
+    by_kind = {each for each, place in places.items() if ObjectSelector(kinds=(word,)).may_match_parsed_key(place)}
+    by_name = {
+        each for each, place in places.items() if ObjectSelector(names=((word, "a"),)).may_match_parsed_key(place)
+    }
 
     assert by_value == by_kind == by_name == {kind} - {""}
 
@@ -163,7 +168,7 @@ def test_word_means_one_kind_as_kubectl_takes_it(word: str, kind: str) -> None:
 def test_kind_of_another_group_is_none_of_kubernetes() -> None:
     own, custom = found("Service"), found(KNATIVE)
 
-    assert [(each.own_kind, each.own_resource) for each in (own, custom)] == [("Service", "services"), ("", "")]
+    assert [(each.builtin_kind, each.builtin_resource) for each in (own, custom)] == [("Service", "services"), ("", "")]
 
 
 def test_kind_has_its_group_where_its_name_means_another_one() -> None:
@@ -171,7 +176,7 @@ def test_kind_has_its_group_where_its_name_means_another_one() -> None:
     knative, widgets = ("Service", "serving.knative.dev"), [("Widget", "a.example"), ("Widget", "b.example")]
     plain = [("Deployment", "apps"), ("Backup", "velero.io")]
 
-    assert kind_names([knative, *widgets, *plain]) == {
+    assert kind_display_names([knative, *widgets, *plain]) == {
         knative: "Service.serving.knative.dev",
         **{each: ".".join(each) for each in widgets},
         **{each: each[0] for each in plain},
@@ -185,12 +190,14 @@ def test_name_without_a_kind_is_refused(word: str) -> None:
         parse_names(["deploy/web", word])
 
 
-PRINTED = Wanted(names=parse_names(["customresourcedefinition.apiextensions.k8s.io/widgets.example.com", "deploy/web"]))
+PRINTED = ObjectSelector(
+    names=parse_names(["customresourcedefinition.apiextensions.k8s.io/widgets.example.com", "deploy/web"])
+)
 WEB = {"app": "web"}
-PICKY = Wanted(namespaces=("shop",), kinds=("cm", "ns"), labels=tuple(WEB.items()))
+PICKY = ObjectSelector(namespaces=("shop",), kinds=("cm", "ns"), labels=tuple(WEB.items()))
 WANTED = {
     "a definition stands for what belongs to it": (PRINTED, found("Widget"), True),
-    "unless it alone is meant": (PRINTED.exactly(), found("Widget"), False),
+    "unless it alone is meant": (PRINTED.without_contents(), found("Widget"), False),
     "kind and name": (PRINTED, found("Deployment/web"), True),
     "the name alone": (PRINTED, found("ConfigMap/web"), False),
     "all that is said holds": (PICKY, found("ConfigMap", labels=WEB), True),
@@ -202,16 +209,16 @@ WANTED = {
 
 
 @rows("wanted, each, is_meant", WANTED)
-def test_objects_are_picked(wanted: Wanted, each: StoredObject, is_meant: bool) -> None:
-    assert wanted.has(each) is is_meant
+def test_objects_are_picked(wanted: ObjectSelector, each: StoredObject, is_meant: bool) -> None:
+    assert wanted.matches(each) is is_meant
 
 
 def test_keys_are_sifted_before_their_values_are_read() -> None:
     """Reading a value takes most of the time, and one name is asked for among thousands."""
-    by_name = Wanted(names=(("cm", "web"),))
-    by_definition = Wanted(names=(("crd", "widgets.example.com"),))
+    by_name = ObjectSelector(names=(("cm", "web"),))
+    by_definition = ObjectSelector(names=(("crd", "widgets.example.com"),))
 
-    assert by_name.may_have(b"/registry/configmaps/shop/web")
-    assert not by_name.may_have(b"/registry/configmaps/shop/other")
-    assert by_definition.may_have(b"/registry/example.com/widgets/shop/a")
-    assert not by_definition.may_have(b"/registry/configmaps/shop/web")
+    assert by_name.may_match_key(b"/registry/configmaps/shop/web")
+    assert not by_name.may_match_key(b"/registry/configmaps/shop/other")
+    assert by_definition.may_match_key(b"/registry/example.com/widgets/shop/a")
+    assert not by_definition.may_match_key(b"/registry/configmaps/shop/web")

@@ -11,17 +11,17 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.objects.body import Body
-from etcd_dr.domain.objects.preparing import (
-    as_stranger,
-    for_create,
-    for_replace,
+from etcd_dr.domain.objects.body import ObjectBody
+from etcd_dr.domain.objects.preparation import (
     managed_fields,
+    prepare_for_create,
+    prepare_for_replace,
+    replace_uids,
     with_empty_volume,
     with_new_addresses,
-    with_new_uids,
+    with_temporary_name,
 )
-from etcd_dr.domain.objects.resources import Resource, Resources, as_served, definition_v1
+from etcd_dr.domain.objects.resources import ApiResource, ApiResources, convert_crd_to_v1, convert_to_served_version
 from etcd_dr.domain.objects.stored import StoredObject
 from fakes.objects import GOING, document, found, message, numbered, owned, owner
 from fakes.stored_objects import Document, document_of
@@ -82,7 +82,9 @@ CREATED = {
 
 @rows("kind, fields, kept", CREATED)
 def test_what_is_sent_to_create_an_object(kind: str, fields: Document, kept: Document) -> None:
-    assert sent(for_create(found(kind, uid="", **fields), living_owners=("living",))) == document(kind, **kept)
+    assert sent(prepare_for_create(found(kind, uid="", **fields), live_owner_uids=("living",))) == document(
+        kind, **kept
+    )
 
 
 HELD, NEW_TOKEN = {"finalizers": ["new"], **LIVING}, "a-token-vwxyz"
@@ -97,7 +99,7 @@ REPLACED = {
 
 @rows("kind, fields, live, kept", REPLACED)
 def test_what_is_sent_to_replace_an_object(kind: str, fields: Document, live: Document, kept: Document) -> None:
-    replacement = for_replace(found(kind, **fields), document(kind, resourceVersion="77", **live))
+    replacement = prepare_for_replace(found(kind, **fields), document(kind, resourceVersion="77", **live))
 
     assert sent(replacement) == document(kind, resourceVersion="77", **kept)
 
@@ -105,8 +107,8 @@ def test_what_is_sent_to_replace_an_object(kind: str, fields: Document, live: Do
 def test_replacement_keeps_the_replicas_only_of_an_autoscaler() -> None:
     old, live = found("Deployment", spec={"replicas": 2}), document("Pod", resourceVersion="7", spec={"replicas": 5})
 
-    assert sent(for_replace(old, live))["spec"] == {"replicas": 2}
-    assert sent(for_replace(old, live, keeps_replicas=True))["spec"] == {"replicas": 5}
+    assert sent(prepare_for_replace(old, live))["spec"] == {"replicas": 2}
+    assert sent(prepare_for_replace(old, live, keeps_replicas=True))["spec"] == {"replicas": 5}
 
 
 def test_what_chose_the_old_volume_or_addresses_goes_where_a_person_allows_it() -> None:
@@ -124,11 +126,11 @@ def test_new_uids_stand_wherever_the_old_ones_stood() -> None:
     """In owners, in selectors and in free text; all are of one length, so the message stays whole."""
     old, new = (owned("ConfigMap", "Widget", uid, data={"note": f"by {uid}"}).encoded() for uid in (OLD, NEW))
 
-    assert with_new_uids(old, {OLD: NEW}) == new
+    assert replace_uids(old, {OLD: NEW}) == new
 
 
 def test_stranger_for_a_dry_run_has_a_free_name_in_a_namespace_that_is_there() -> None:
-    stranger = as_stranger(found("ConfigMap", uid="", data={"x": "1"}), token="t1")
+    stranger = with_temporary_name(found("ConfigMap", uid="", data={"x": "1"}), token="t1")
 
     assert sent(stranger) == document("ConfigMap/etcd-dr-t1", namespace="default", data={"x": "1"})
 
@@ -141,10 +143,10 @@ def test_who_set_which_fields_is_told_as_the_api_has_it(kind: str) -> None:
     assert json.loads(json.dumps(managed_fields(found(kind, managedFields=managers)))) == managers
 
 
-JOBS = [Resource("batch", version, "CronJob", "cronjobs", is_namespaced=True) for version in ("v1", "v1beta1")]
-DEPLOYMENT = Resource("apps", "v1", "Deployment", "deployments", is_namespaced=True)
-NODE = Resource("", "v1", "Node", "nodes", is_namespaced=False)
-SERVER = Resources((*JOBS, DEPLOYMENT, NODE))
+JOBS = [ApiResource("batch", version, "CronJob", "cronjobs", is_namespaced=True) for version in ("v1", "v1beta1")]
+DEPLOYMENT = ApiResource("apps", "v1", "Deployment", "deployments", is_namespaced=True)
+NODE = ApiResource("", "v1", "Node", "nodes", is_namespaced=False)
+SERVER = ApiResources((*JOBS, DEPLOYMENT, NODE))
 
 
 @pytest.mark.parametrize(
@@ -157,9 +159,9 @@ SERVER = Resources((*JOBS, DEPLOYMENT, NODE))
         ("example.com/v1", "Deployment", None),
     ],
 )
-def test_object_goes_where_its_kind_is_served_now(api_version: str, kind: str, resource: Resource | None) -> None:
+def test_object_goes_where_its_kind_is_served_now(api_version: str, kind: str, resource: ApiResource | None) -> None:
     """In its own version, else in the preferred one; some kinds have moved to another group."""
-    assert SERVER.of(StoredObject(api_version, kind, "any", Body({}))) == resource
+    assert SERVER.for_object(StoredObject(api_version, kind, "any", ObjectBody({}))) == resource
 
 
 def test_path_is_that_of_the_api() -> None:
@@ -169,14 +171,14 @@ def test_path_is_that_of_the_api() -> None:
     assert NODE.path("", "n1") == "/api/v1/nodes/n1"
 
 
-def served(kind: str, api_version: str) -> Resource:
-    return Resource(*api_version.split("/"), kind, f"{kind.lower()}s", is_namespaced=True)
+def served(kind: str, api_version: str) -> ApiResource:
+    return ApiResource(*api_version.split("/"), kind, f"{kind.lower()}s", is_namespaced=True)
 
 
 def in_v1(**spec: Any) -> Document:
     """Return what becomes of the spec of an old definition; one in v1 stays as it is."""
-    changed = definition_v1(document("apiextensions.k8s.io/v1beta1 CustomResourceDefinition", spec=spec))
-    assert (changed["apiVersion"], definition_v1(deepcopy(changed))) == ("apiextensions.k8s.io/v1", changed)
+    changed = convert_crd_to_v1(document("apiextensions.k8s.io/v1beta1 CustomResourceDefinition", spec=spec))
+    assert (changed["apiVersion"], convert_crd_to_v1(deepcopy(changed))) == ("apiextensions.k8s.io/v1", changed)
     return dict(changed["spec"])
 
 
@@ -213,7 +215,9 @@ def test_ingress_names_its_services_in_the_new_way(port: int | str, said: Docume
 
     old = found("networking.k8s.io/v1beta1 Ingress", spec=spec("backend", {"serviceName": "web", "servicePort": port}))
 
-    changed = as_served(old, served("Ingress", "networking.k8s.io/v1")).encoded(api_version="networking.k8s.io/v1")
+    changed = convert_to_served_version(old, served("Ingress", "networking.k8s.io/v1")).encoded(
+        api_version="networking.k8s.io/v1"
+    )
 
     assert document_of(changed)["spec"] == spec("defaultBackend", {"service": {"name": "web", "port": said}})
 
@@ -223,7 +227,7 @@ def test_budget_that_chose_no_pod_still_chooses_none(selector: Document) -> None
     """An empty selector means all of them since v1, and no node could be drained."""
     budget = found("policy/v1beta1 PodDisruptionBudget", spec={"selector": selector})
 
-    changed = as_served(budget, served("PodDisruptionBudget", "policy/v1"))
+    changed = convert_to_served_version(budget, served("PodDisruptionBudget", "policy/v1"))
 
     assert sent(changed)["spec"].get("selector") == (selector or None)
 
@@ -255,7 +259,7 @@ def test_devices_are_asked_for_in_the_new_way(kind: str, version: str) -> None:
     """The old numbers mean other fields since v1beta2."""
     old, new = (numbered(f"resource.k8s.io/v1beta1 {kind}", _2=spec) for spec in CASES[kind])
 
-    assert as_served(old, served(kind, f"resource.k8s.io/{version}")) == new
+    assert convert_to_served_version(old, served(kind, f"resource.k8s.io/{version}")) == new
 
 
 @pytest.mark.parametrize(
@@ -275,4 +279,4 @@ def test_only_versions_of_one_shape_are_sent_as_they_are(stored_as: str, version
     """Half understood it would do something else. A cluster may also be older than the snapshot."""
     each = numbered(stored_as, _2=message(_5=1))
 
-    assert as_served(each, served(each.kind, f"{each.group}/{version}")) == (each if is_sent else None)
+    assert convert_to_served_version(each, served(each.kind, f"{each.group}/{version}")) == (each if is_sent else None)

@@ -10,12 +10,12 @@ import pytest
 
 from etcd_dr.domain.objects.readable import (
     FieldChange,
-    applicable,
-    by_numbers,
-    changes_between,
-    document_of,
-    masked,
-    masked_changes,
+    decode_locally,
+    decode_without_schema,
+    diff_manifests,
+    mask_secret_changes,
+    mask_secrets,
+    prepare_for_apply,
 )
 from fakes.objects import GOING, document, found, message, numbered, owner
 from rows import rows
@@ -35,8 +35,8 @@ def test_object_is_shown_as_it_was_written_and_applied_without_its_old_life(kind
     life = {"creationTimestamp": GOING, "ownerReferences": [owner("Job")], "finalizers": ["a/b", "foregroundDeletion"]}
     each = found(kind, resourceVersion="7", generation=2, **fields, **life)
 
-    shown = document_of(each)
-    ready, left_out = applicable(each, shown)
+    shown = decode_locally(each)
+    ready, left_out = prepare_for_apply(each, shown)
 
     assert (shown, ready) == (document(kind, **fields, **life), document(kind, **fields, finalizers=["a/b"]))
     assert left_out == ("metadata.ownerReferences", "metadata.finalizers")
@@ -46,7 +46,7 @@ def test_definition_is_applied_in_the_version_that_servers_take() -> None:
     """It is stored in one that none takes since 1.22."""
     old, spec = "apiextensions.k8s.io/v1beta1 CustomResourceDefinition", {"group": "example.com", "version": "v1"}
 
-    ready, left_out = applicable(found(old, spec=spec), document(old, spec=spec))
+    ready, left_out = prepare_for_apply(found(old, spec=spec), document(old, spec=spec))
 
     assert (ready["apiVersion"], left_out) == ("apiextensions.k8s.io/v1", ())
     assert [each["name"] for each in ready["spec"]["versions"]] == ["v1"]
@@ -57,11 +57,11 @@ def test_kind_without_a_schema_is_shown_by_the_numbers_of_its_fields() -> None:
     spec = message(_1="web.example", _3=message(_1="Service", _2="web" * 3), _4=[80, 81])
     route = "route.openshift.io/v1 Route"
 
-    shown = by_numbers(numbered(route, _2=spec, _3=b"\xff\x00", _5="two\nlines"))
+    shown = decode_without_schema(numbered(route, _2=spec, _3=b"\xff\x00", _5="two\nlines"))
 
     fields = {2: {1: "web.example", 3: {1: "Service", 2: "webwebweb"}, 4: [80, 81]}, 3: "/wA=", 5: "two\nlines"}
     assert shown == {"protobuf": document(route, fields=fields)}
-    assert document_of(found("Deployment", spec={"replicas": 1})) is None
+    assert decode_locally(found("Deployment", spec={"replicas": 1})) is None
 
 
 def test_depth_has_an_end() -> None:
@@ -70,7 +70,7 @@ def test_depth_has_an_end() -> None:
     for _ in range(5000):
         deep = message(_1=deep)
 
-    assert "too deep" in str(by_numbers(numbered("route.openshift.io/v1 Route", _2=deep)))
+    assert "too deep" in str(decode_without_schema(numbered("route.openshift.io/v1 Route", _2=deep)))
 
 
 SECRETS = {
@@ -85,9 +85,9 @@ SECRETS = {
 @pytest.mark.parametrize("kind", SECRETS)
 def test_secrets_of_a_kind_without_a_schema_are_hidden(kind: str) -> None:
     """By what the kind is called, and by what a text says."""
-    whole = by_numbers(numbered(f"example.openshift.io/v1 {kind}", **SECRETS[kind], _9=7))
+    whole = decode_without_schema(numbered(f"example.openshift.io/v1 {kind}", **SECRETS[kind], _9=7))
 
-    shown = masked(whole)
+    shown = mask_secrets(whole)
 
     assert ("s3cret" in str(whole), "s3cret" in str(shown)) == (True, False)
     assert (shown["protobuf"]["metadata"]["name"], shown["protobuf"]["fields"][9]) == ("a", 7)
@@ -99,13 +99,13 @@ def test_masked_secret_says_names_and_sizes_alone_and_cannot_be_applied() -> Non
     notes = {APPLIED: str(data), ALSO_APPLIED: str(data), "team": "shop"}
     secret = document("Secret", annotations=notes, data=data, stringData={"pin": "1234"})
 
-    shown = masked(secret)
+    shown = mask_secrets(secret)
 
     assert (shown["data"]["password"], set(shown["data"])) == ("(hidden, 7 bytes)", {"password", "empty", "pin"})
     assert (shown["metadata"]["annotations"]["team"], "stringData" in shown) == ("shop", False)
     assert not any(word in str(shown) for word in ("aHVudGVyMg", "hunter2", "1234"))
     assert "aHVudGVyMg" in str(secret)  # the document itself stays
-    assert masked(document("ConfigMap", data=data)) == document("ConfigMap", data=data)
+    assert mask_secrets(document("ConfigMap", data=data)) == document("ConfigMap", data=data)
     for value in shown["data"].values():
         with pytest.raises(Error):
             b64decode(value, validate=True)
@@ -119,12 +119,12 @@ def test_changes_of_a_secret_say_only_that_there_are_some() -> None:
         FieldChange("type", "Opaque", "other"),
     )
 
-    shown = masked_changes("Secret", changes)
+    shown = mask_secret_changes("Secret", changes)
 
     assert "aHVudGVyMg" not in str(shown)
-    assert [(each.then is None, each.now is None) for each in shown] == [(False, True), (False, True), (False, False)]
+    assert [(each.old is None, each.new is None) for each in shown] == [(False, True), (False, True), (False, False)]
     assert shown[2] == changes[2]
-    assert masked_changes("ConfigMap", changes) == changes
+    assert mask_secret_changes("ConfigMap", changes) == changes
 
 
 WEB, WEB_2, LOG = {"name": "web", "image": "1"}, {"name": "web", "image": "2"}, {"name": "log"}
@@ -139,7 +139,7 @@ CHANGES = {
 
 @rows("then, now, changes", CHANGES)
 def test_difference_is_named_with_both_values(then: Any, now: Any, changes: list[tuple[str, Any, Any]]) -> None:
-    told = changes_between(document("Pod", spec={"of": then}), document("Pod", spec={"of": now}))
+    told = diff_manifests(document("Pod", spec={"of": then}), document("Pod", spec={"of": now}))
 
     assert told == tuple(FieldChange(f"spec.of{path}", *values) for path, *values in changes)
 
@@ -149,4 +149,4 @@ def test_what_the_server_and_controllers_write_is_no_difference() -> None:
     then = document("ConfigMap", uid="1", resourceVersion="5", managedFields=[{}], **marks)
     now = document("ConfigMap", uid="2", generation=3, ownerReferences=[{}], status={"phase": "Active"})
 
-    assert changes_between(then, now) == ()
+    assert diff_manifests(then, now) == ()

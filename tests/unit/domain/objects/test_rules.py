@@ -7,9 +7,14 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.objects.finished_tasks import finished_by
-from etcd_dr.domain.objects.plan import ObjectAction, Planned, waves
-from etcd_dr.domain.objects.rules import claim_names, holding_finalizers, in_order, made_again
+from etcd_dr.domain.objects.finished_tasks import completion_evidence
+from etcd_dr.domain.objects.plan import ObjectAction, PlannedObject, split_into_waves
+from etcd_dr.domain.objects.rules import (
+    reason_to_skip,
+    sort_for_creation,
+    stateful_set_pvc_names,
+    third_party_finalizers,
+)
 from etcd_dr.domain.objects.stored import StoredObject
 from fakes.objects import found, message, numbered, owned, owner
 from rows import rows
@@ -42,7 +47,7 @@ MADE_AGAIN = {
 
 @rows("each, is_made_again", MADE_AGAIN)
 def test_only_what_controllers_make_again_is_left_to_them(each: StoredObject, is_made_again: bool) -> None:
-    assert bool(made_again(each, has_selector=lambda _, name: name == "selects")) is is_made_again
+    assert bool(reason_to_skip(each, has_selector=lambda _, name: name == "selects")) is is_made_again
 
 
 def test_claims_of_a_stateful_set_are_one_for_each_template_and_pod() -> None:
@@ -50,14 +55,14 @@ def test_claims_of_a_stateful_set_are_one_for_each_template_and_pod() -> None:
     two = found("StatefulSet/db", spec={"volumeClaimTemplates": [data, log], "replicas": 2})
     later = found("StatefulSet/db", spec={"volumeClaimTemplates": [data], "replicas": 1, "ordinals": {"start": 5}})
 
-    assert claim_names(two) == ("data-db-0", "log-db-0", "data-db-1", "log-db-1")
-    assert (claim_names(later), claim_names(found("StatefulSet"))) == (("data-db-5",), ())
+    assert stateful_set_pvc_names(two) == ("data-db-0", "log-db-0", "data-db-1", "log-db-1")
+    assert (stateful_set_pvc_names(later), stateful_set_pvc_names(found("StatefulSet"))) == (("data-db-5",), ())
 
 
 def test_only_finalizers_of_others_hold_an_object() -> None:
     finalizers = ["kubernetes.io/pvc-protection", "example.com/backup", "foregroundDeletion"]
 
-    assert holding_finalizers(found("ConfigMap", finalizers=finalizers)) == ("example.com/backup",)
+    assert third_party_finalizers(found("ConfigMap", finalizers=finalizers)) == ("example.com/backup",)
 
 
 WIDGET, DEPLOYMENT = found("Widget", uid="u1"), found("Deployment", uid="u2")
@@ -75,18 +80,18 @@ WAVES = {
 @rows("parts", WAVES)
 def test_objects_come_after_what_they_need_however_they_were_found(parts: list[list[StoredObject]]) -> None:
     for order in permutations(each for part in parts for each in part):
-        plan = [Planned(each, ObjectAction.CREATE) for each in in_order(order)]
+        plan = [PlannedObject(each, ObjectAction.CREATE) for each in sort_for_creation(order)]
 
-        assert [[each.found for each in wave] for wave in waves(plan)] == parts
-        assert [each.found for each in plan] == [each for part in parts for each in part]
+        assert [[each.stored for each in wave] for wave in split_into_waves(plan)] == parts
+        assert [each.stored for each in plan] == [each for part in parts for each in part]
 
 
 def test_owners_in_a_circle_come_all_the_same() -> None:
     circle = owned("ConfigMap", "Secret", "u2", uid="u1"), owned("Secret", "ConfigMap", "u1", uid="u2")
 
-    plan = waves(Planned(each, ObjectAction.CREATE) for each in in_order(circle))
+    plan = split_into_waves(PlannedObject(each, ObjectAction.CREATE) for each in sort_for_creation(circle))
 
-    assert sorted(each.found.kind for wave in plan for each in wave) == ["ConfigMap", "Secret"]
+    assert sorted(each.stored.kind for wave in plan for each in wave) == ["ConfigMap", "Secret"]
 
 
 AT = "2026-08-20T03:00:00Z"
@@ -162,16 +167,19 @@ FINISHED = [
 @pytest.mark.parametrize(("kind", "status", "said"), FINISHED)
 def test_work_that_had_ended_is_told_from_what_lasts_or_still_runs(kind: str, status: Any, said: str) -> None:
     """Created again without its status it would run again: a migration twice. A false alarm would cost a word."""
-    assert finished_by(found(kind, status=status)) == said
+    assert completion_evidence(found(kind, status=status)) == said
 
 
 def test_snapshot_that_was_only_made_known_is_no_work() -> None:
     """Made again it leads to the same copy. One that was taken of a claim would have what its disk has now."""
     for source, said in (("volumeSnapshotContentName", ""), ("persistentVolumeClaimName", "status.readyToUse")):
-        assert finished_by(found(SNAPSHOT, spec={"source": {source: "a"}}, status={"readyToUse": True})) == said
+        assert completion_evidence(found(SNAPSHOT, spec={"source": {source: "a"}}, status={"readyToUse": True})) == said
 
 
 def test_build_of_openshift_is_known() -> None:
     """It would build again, and push. The third field of a User names its identities, and is no message."""
-    assert finished_by(numbered("build.openshift.io/v1 Build", _3=message(_1="Complete"))) == "status.phase: Complete"
-    assert finished_by(numbered("user.openshift.io/v1 User", _3="github:17")) == ""
+    assert (
+        completion_evidence(numbered("build.openshift.io/v1 Build", _3=message(_1="Complete")))
+        == "status.phase: Complete"
+    )
+    assert completion_evidence(numbered("user.openshift.io/v1 User", _3="github:17")) == ""

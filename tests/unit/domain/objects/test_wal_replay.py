@@ -6,9 +6,9 @@ import random
 
 import pytest
 
-from etcd_dr.domain.objects.wal_replay import Followed, KeyStates, follow
-from etcd_dr.domain.wal_requests import read_request
-from etcd_dr.domain.write_ahead_log import read_log_file
+from etcd_dr.domain.objects.wal_replay import KeyStates, WalReplayResult, replay_wal
+from etcd_dr.domain.wal_requests import parse_wal_request
+from etcd_dr.domain.write_ahead_log import parse_wal_file
 from fakes.member_log import MemberLogFile, Request, alarm, condition, delete, put, revoke, txn
 from rows import bend
 
@@ -59,20 +59,24 @@ class Store:
     def truth(self, since: int = 0) -> list[Said]:
         return [each for each in self.done if each[0] > self.begins[since]]
 
-    def follow(self, since: int = 0, *, has_database: bool = True) -> Followed:
+    def follow(self, since: int = 0, *, has_database: bool = True) -> WalReplayResult:
         """Return what is made of the log from one of its requests on, beside a database that was compacted just now."""
         file = MemberLogFile()
         file.add(*self.log[since:])
         raw = file.sealed()
-        steps = [read_request(raw, begin, end, base=0) for _, begin, end in read_log_file(raw).entries]
+        steps = [parse_wal_request(raw, begin, end, base=0) for _, begin, end in parse_wal_file(raw).entries]
         kept = {(key, hash(value)): revision for key, (revision, value, _) in self.alive.items()}
-        known = {"end": self.revision, **({"stored": lambda: kept} if since else {})} if has_database else {}
+        known = (
+            {"end_revision": self.revision, **({"load_revisions": lambda: kept} if since else {})}
+            if has_database
+            else {}
+        )
         known |= {} if since else {"begin": 1}
-        return follow([each for each in steps if each is not None], KeyStates({}, knows_all=not since), **known)
+        return replay_wal([each for each in steps if each is not None], KeyStates({}, is_complete=not since), **known)
 
 
-def said(followed: Followed) -> list[Said]:
-    return [(c.revision, c.key, c.life and c.life.put.digest) for c in followed.changes if c.is_certain]
+def said(followed: WalReplayResult) -> list[Said]:
+    return [(c.revision, c.key, c.state and c.state.put.digest) for c in followed.changes if c.is_certain]
 
 
 def test_whole_log_gives_every_revision() -> None:
@@ -88,7 +92,7 @@ def test_whole_log_gives_every_revision() -> None:
     followed = store.follow()
 
     assert said(followed) == store.truth() == [(2, A, hash(b"1")), (3, C, hash(b"1")), (4, C, None), (5, A, None)]
-    assert (followed.begin, followed.end, followed.undecided) == (1, 5, 0)
+    assert (followed.start_revision, followed.end_revision, followed.undecided) == (1, 5, 0)
 
 
 def asked(*requests: tuple[bytes, bytes | None, int | None]) -> Store:
@@ -110,7 +114,7 @@ def test_first_write_may_have_been_refused() -> None:
     """What was seen after it may be the last one before the log as well: it is left out."""
     changes = asked((A, b"1", 2), (A, b"made anew", 0), (A, None, 3)).follow(2).changes
 
-    assert [(each.key, each.life, each.is_certain) for each in changes] == [(A, None, False), (A, None, True)]
+    assert [(each.key, each.state, each.is_certain) for each in changes] == [(A, None, False), (A, None, True)]
 
 
 def test_creation_of_what_the_database_has_from_before_the_log_is_none() -> None:

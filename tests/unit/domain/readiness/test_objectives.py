@@ -11,17 +11,17 @@ from functools import partial
 
 from etcd_dr.domain.readiness.objectives import (
     ObjectiveStatus,
-    Outlook,
     RpoStatus,
     RtoBasis,
     RtoStatus,
-    judge_rpo,
-    judge_rto,
+    ScheduleForecast,
+    evaluate_rpo,
+    evaluate_rto,
 )
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult, drill_record
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.text import exceeding_duration, long_duration
-from fakes.catalogue import catalogue_of, moment, snapshot, with_proof
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult, drill_record
+from etcd_dr.domain.text import format_duration_over_limit, format_prose_duration
+from fakes.catalog import catalog_of, moment, snapshot, with_proof
 from rows import rows
 
 MINUTE, HOUR = timedelta(minutes=1), timedelta(hours=1)
@@ -34,20 +34,20 @@ def at(time: str) -> datetime:
 
 def rpo(now: str, *, minutes: int = 120, start: str = "", failures: int = 0) -> Callable[[], RpoStatus]:
     """An hourly schedule whose next run is at `start`; its snapshot of 03:00 took three minutes."""
-    outlook = Outlook(next_start_at=at(start) if start else None, longest_gap=HOUR, failures=failures)
-    taken = catalogue_of(snapshot(at("03:00"), minutes=3))
-    return partial(judge_rpo, taken, minutes * MINUTE or None, now=at(now), outlook=outlook)
+    outlook = ScheduleForecast(next_start_at=at(start) if start else None, longest_gap=HOUR, failures=failures)
+    taken = catalog_of(snapshot(at("03:00"), minutes=3))
+    return partial(evaluate_rpo, taken, minutes * MINUTE or None, now=at(now), outlook=outlook)
 
 
 def rpo_of_nothing(since: str = "") -> Callable[[], RpoStatus]:
-    return partial(judge_rpo, catalogue_of(), HOUR, now=at("03:00"), watching_since=at(since) if since else None)
+    return partial(evaluate_rpo, catalog_of(), HOUR, now=at("03:00"), monitored_since=at(since) if since else None)
 
 
 LOSSES = {
     "the loss counts from when the newest proven one was taken": (
         partial(
-            judge_rpo,
-            catalogue_of(snapshot(at("03:00")), snapshot(at("04:00"), state="unproven")),
+            evaluate_rpo,
+            catalog_of(snapshot(at("03:00")), snapshot(at("04:00"), state="unproven")),
             2 * HOUR,
             now=at("04:30"),
         ),
@@ -86,13 +86,15 @@ def sized(day: int, *, records: int = 1000, size_bytes: int = 1_000_000) -> Snap
     return plain.with_records(manifest=plain.manifest.replace(database=database))
 
 
-def drilled(day: int, phases: dict[str, float] = PHASES, result: ProofResult = ProofResult.PASSED) -> Snapshot:
+def drilled(
+    day: int, phases: dict[str, float] = PHASES, result: VerificationResult = VerificationResult.PASSED
+) -> Snapshot:
     record = drill_record(phases, objective=None, restored_with="", started_with="", keys_compared=0)
-    return with_proof(sized(day), ProofLevel.RESTORABLE, result, drill=record)
+    return with_proof(sized(day), VerificationLevel.RESTORABLE, result, drill=record)
 
 
 def rto(*snapshots: Snapshot, seconds: int = 180) -> Callable[[], RtoStatus]:
-    return partial(judge_rto, catalogue_of(*snapshots), timedelta(seconds=seconds) or None)
+    return partial(evaluate_rto, catalog_of(*snapshots), timedelta(seconds=seconds) or None)
 
 
 WHOLE, OF_SCRATCH = drilled(19), drilled(20, {name: s for name, s in PHASES.items() if name != "fetching"})
@@ -116,7 +118,7 @@ RESTORES = {
     "a whole one is preferred, also an older one": (rto(WHOLE, OF_SCRATCH), {"basis": RtoBasis.DRILL}),
     "an estimate meets nothing": (rto(sized(20)), {"status": UNKNOWN, "basis": RtoBasis.ESTIMATE}),
     "a later drill failed": (
-        rto(WHOLE, drilled(21, result=ProofResult.FAILED)),
+        rto(WHOLE, drilled(21, result=VerificationResult.FAILED)),
         {"status": AT_RISK, "measured": MEASURED},
     ),
     "nothing proven can be restored in no time": (rto(), {"status": BROKEN}),
@@ -140,10 +142,10 @@ def test_what_no_drill_measured_is_estimated_and_the_next_step_is_named() -> Non
 
 def test_loss_and_objective_are_told_as_different_numbers() -> None:
     """`1 min would be lost; the objective is 1 min` is what a tired person reads twice and doubts."""
-    standing = judge_rpo(catalogue_of(snapshot(at("03:00"))), timedelta(seconds=50), now=at("03:01"))
+    standing = evaluate_rpo(catalog_of(snapshot(at("03:00"))), timedelta(seconds=50), now=at("03:01"))
     told = {9.96: "10.0 s", 59.7: "1 min", 72: "1 min 12 s", 599.6: "10 min", 3700: "1 h 2 min"}
 
     assert standing.reason.startswith("1 min of writes would be lost (RPO: 50 s)")
-    assert exceeding_duration(timedelta(minutes=60, seconds=9), HOUR) == "slightly more than 1 h"
-    assert exceeding_duration(HOUR, HOUR) == "1 h"
-    assert {seconds: long_duration(timedelta(seconds=seconds)) for seconds in told} == told
+    assert format_duration_over_limit(timedelta(minutes=60, seconds=9), HOUR) == "slightly more than 1 h"
+    assert format_duration_over_limit(HOUR, HOUR) == "1 h"
+    assert {seconds: format_prose_duration(timedelta(seconds=seconds)) for seconds in told} == told

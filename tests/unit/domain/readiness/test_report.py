@@ -14,38 +14,51 @@ from itertools import pairwise
 import pytest
 
 from etcd_dr.domain.readiness.objectives import Objectives
-from etcd_dr.domain.readiness.report import Answer, Month, MonthFacts, MonthlyReport, OddSnapshot, ReportTerms
-from etcd_dr.domain.readiness.report_rules import judge_month
+from etcd_dr.domain.readiness.report import (
+    ExcludedSnapshot,
+    Month,
+    MonthFacts,
+    MonthlyReport,
+    ReportSettings,
+    ReportVerdict,
+)
+from etcd_dr.domain.readiness.report_rules import build_monthly_report
 from etcd_dr.domain.retention.policy import RetentionPolicy
-from etcd_dr.domain.signatures import UNSIGNED, Standing, Vouching
-from etcd_dr.domain.snapshots.catalogue import Catalogue, PastProof, RemovalLine, RemovedSnapshot, VanishedSnapshot
-from etcd_dr.domain.snapshots.proof import ProofLevel, ProofResult
+from etcd_dr.domain.signatures import UNSIGNED, SignatureCheck, SignatureStatus
+from etcd_dr.domain.snapshots.catalog import (
+    Catalog,
+    CheckedRemoval,
+    PastVerification,
+    RemovedSnapshot,
+    VanishedSnapshot,
+)
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalogue import catalogue_of, moment, signed, snapshot
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
+from fakes.catalog import catalog_of, moment, signed, snapshot
 from fakes.change_log import compared
 from fakes.objectives import drilled
 from rows import rows
 
 NOVEMBER = Month(2026, 11)
 DAY = timedelta(days=1)
-DAILY = [snapshot(NOVEMBER.begin + n * DAY) for n in range(-1, 31)]
-OPERATOR = Vouching(Standing.SIGNED, "operator@prod", "ssh-ed25519 AAAA")
+DAILY = [snapshot(NOVEMBER.start + n * DAY) for n in range(-1, 31)]
+OPERATOR = SignatureCheck(SignatureStatus.SIGNED, "operator@prod", "ssh-ed25519 AAAA")
 
 
 def report(
     *there: Snapshot, now: str = "2026-12-05", since: str = "2026-10-01", keep_last: int = 0, **facts: object
 ) -> Callable[[], MonthlyReport]:
     """Return what makes the report of November with an RPO of 25 hours."""
-    catalogue = facts.pop("catalogue", None) or catalogue_of(*there)
-    kept_at = tuple(each.taken_at for each in catalogue.everything)
+    catalog = facts.pop("catalogue", None) or catalog_of(*there)
+    kept_at = tuple(each.taken_at for each in catalog.everything)
     known = MonthFacts(
-        month=NOVEMBER, now=moment(now), catalogue=catalogue, watching_since=moment(since), kept_at=kept_at, **facts
+        month=NOVEMBER, now=moment(now), catalog=catalog, monitored_since=moment(since), retained_times=kept_at, **facts
     )
-    terms = ReportTerms(objectives=Objectives(rpo=25 * DAY / 24), policy=RetentionPolicy(keep_last=keep_last))
-    return partial(judge_month, known, terms)
+    terms = ReportSettings(objectives=Objectives(rpo=25 * DAY / 24), policy=RetentionPolicy(keep_last=keep_last))
+    return partial(build_monthly_report, known, terms)
 
 
-def line_of(gone: Snapshot, vouching: Vouching = OPERATOR, **facts: object) -> RemovalLine:
+def line_of(gone: Snapshot, vouching: SignatureCheck = OPERATOR, **facts: object) -> CheckedRemoval:
     """Return what is left of a snapshot that retention removed."""
     said = {
         "id": str(gone.id),
@@ -57,27 +70,31 @@ def line_of(gone: Snapshot, vouching: Vouching = OPERATOR, **facts: object) -> R
         "reason": f"daily: {DAILY[0].id} stands for the same time",
         "revision": 1,
         "database_bytes": 1,
-        "proofs": [PastProof(level=proof.level, result=proof.result, at=proof.at) for proof in gone.proofs],
+        "proofs": [
+            PastVerification(level=proof.level, result=proof.result, at=proof.at) for proof in gone.verifications
+        ],
     }
-    return RemovalLine(RemovedSnapshot.model_validate(said | facts), vouching)
+    return CheckedRemoval(RemovedSnapshot.model_validate(said | facts), vouching)
 
 
-def lines(vouching: Vouching = OPERATOR, **facts: object) -> tuple[RemovalLine, ...]:
+def lines(vouching: SignatureCheck = OPERATOR, **facts: object) -> tuple[CheckedRemoval, ...]:
     """Return the lines of the five days that HOLED lacks."""
     return tuple(line_of(each, vouching, **facts) for each in DAILY[10:15])
 
 
 HOLED, LOST, REST = DAILY[:10] + DAILY[15:], DAILY[10], DAILY[:10] + DAILY[11:]
-DRILL = drilled(DAILY[9], seconds=60).proofs[-1].replace(at=moment("2026-11-20"))
-UNSIGNED_ONES = report(catalogue=Catalogue("prod", (), unsigned=tuple(replace(s, vouching=UNSIGNED) for s in DAILY)))
-VANISHED = replace(catalogue_of(*REST), vanished=(VanishedSnapshot(str(LOST.id), "newest.json"),))
-IMPORTED = [Snapshot.of(each.manifest.replace(finished_at=moment("2026-12-03")), each.proofs) for each in DAILY[1:]]
+DRILL = drilled(DAILY[9], seconds=60).verifications[-1].replace(at=moment("2026-11-20"))
+UNSIGNED_ONES = report(catalog=Catalog("prod", (), unsigned=tuple(replace(s, signature=UNSIGNED) for s in DAILY)))
+VANISHED = replace(catalog_of(*REST), vanished=(VanishedSnapshot(str(LOST.id), "newest.json"),))
+IMPORTED = [
+    Snapshot.of(each.manifest.replace(finished_at=moment("2026-12-03")), each.verifications) for each in DAILY[1:]
+]
 UNDRILLED = "Backups were taken and verified, but none was restored in a drill"
 DOUBTED = {"gaps": 0, "taken": 25, "unsigned": 5, "unknown": 1}
 REPORTS = {
     "a plain yes needs backups, proofs, a drill and no gap": (
         report(*DAILY, drills=((str(DAILY[9].id), DRILL),)),
-        {"answer": Answer.YES}
+        {"answer": ReportVerdict.YES}
         | {
             "summary": (
                 "Backups were taken, verified and restored: 30 taken, 30 verified, 1 of 1 drill passed. No gaps in "
@@ -93,12 +110,12 @@ REPORTS = {
         report(*HOLED),
         {"summary": f"{UNDRILLED}: 25 taken, 25 verified. There was one gap in coverage, lasting 4 d 23 h."},
     ),
-    "a month without a backup": (report(DAILY[0]), {"answer": Answer.NO}),
-    "whatever retention removes": (report(DAILY[0], keep_last=1), {"answer": Answer.NO}),
-    "a cluster that is younger than the month": (report(since="2026-12-01"), {"answer": Answer.UNKNOWN}),
+    "a month without a backup": (report(DAILY[0]), {"answer": ReportVerdict.NO}),
+    "whatever retention removes": (report(DAILY[0], keep_last=1), {"answer": ReportVerdict.NO}),
+    "a cluster that is younger than the month": (report(since="2026-12-01"), {"answer": ReportVerdict.UNKNOWN}),
     "what nobody vouches for is no evidence and makes no gap": (
         UNSIGNED_ONES,
-        {"answer": Answer.UNKNOWN, "taken": 0, "unsigned": 30, "gaps": 0}
+        {"answer": ReportVerdict.UNKNOWN, "taken": 0, "unsigned": 30, "gaps": 0}
         | {"summary": "There is no evidence of backups, because the 30 backups found have no trusted signature."},
     ),
     "a removed one counts by a line that somebody vouches for": (
@@ -108,9 +125,9 @@ REPORTS = {
     "forged lines fill no gap": (report(*HOLED, removed=lines(UNSIGNED)), DOUBTED),
     "nor do lines about unsigned ones": (report(*HOLED, removed=lines(was_vouched_for=False, proofs=[])), DOUBTED),
     "one that vanished is named once and is no gap": (
-        report(catalogue=VANISHED, removed=(line_of(LOST, UNSIGNED),)),
-        {"answer": Answer.YES_BUT, "unsigned": 0, "gaps": 0}
-        | {"vanished": (OddSnapshot(str(LOST.id), "referenced by newest.json"),)},
+        report(catalog=VANISHED, removed=(line_of(LOST, UNSIGNED),)),
+        {"answer": ReportVerdict.YES_BUT, "unsigned": 0, "gaps": 0}
+        | {"vanished": (ExcludedSnapshot(str(LOST.id), "referenced by newest.json"),)},
     ),
     "signed backups need no remark": (report(*map(signed, DAILY)), {"remarks": 0}),
     "a month that is not over is told up to now": (
@@ -120,7 +137,7 @@ REPORTS = {
     ),
     "backups that were imported later tell of no gaps": (
         report(*IMPORTED, since="2026-12-03"),
-        {"answer": Answer.YES_BUT, "taken": 30, "history": None}
+        {"answer": ReportVerdict.YES_BUT, "taken": 30, "history": None}
         | {"summary": f"{UNDRILLED}: 30 taken, 30 verified. It is unknown whether there were gaps in coverage."},
     ),
 }
@@ -148,16 +165,18 @@ def test_changes_that_were_recorded_count_when_neither_log_nor_snapshots_are_kep
     days = [compared(each, before) for before, each in pairwise(DAILY)]
     lines = [line_of(each, revision=int(each.taken_at.timestamp())) for each in days[:20]]
     said = [replace(line, removed=line.removed.replace(recorded_after=line.removed.revision - 86400)) for line in lines]
-    terms = ReportTerms(objectives=Objectives(rpo=timedelta(minutes=1)), policy=RetentionPolicy(keep_last=1))
+    terms = ReportSettings(objectives=Objectives(rpo=timedelta(minutes=1)), policy=RetentionPolicy(keep_last=1))
     facts = MonthFacts(
         month=NOVEMBER,
         now=moment("2026-12-05"),
-        catalogue=catalogue_of(DAILY[0], *days[20:]),
-        kept_at=tuple(each.taken_at for each in days[20:]),
-        lines_since=moment("2026-10-01"),
+        catalog=catalog_of(DAILY[0], *days[20:]),
+        retained_times=tuple(each.taken_at for each in days[20:]),
+        deletions_recorded_since=moment("2026-10-01"),
     )
 
-    recorded, silent = (judge_month(replace(facts, removed=tuple(each)), terms).history for each in (said, lines))
+    recorded, silent = (
+        build_monthly_report(replace(facts, removed=tuple(each)), terms).history for each in (said, lines)
+    )
 
     assert recorded is not None
     assert silent is not None
@@ -166,7 +185,7 @@ def test_changes_that_were_recorded_count_when_neither_log_nor_snapshots_are_kep
 
 
 def test_damage_that_was_found_before_a_removal_is_told() -> None:
-    failed = PastProof(level=ProofLevel.STORED, result=ProofResult.FAILED, at=LOST.taken_at + DAY)
+    failed = PastVerification(level=VerificationLevel.STORED, result=VerificationResult.FAILED, at=LOST.taken_at + DAY)
 
     found = report(*REST, removed=(line_of(LOST, proofs=[*line_of(LOST).removed.proofs, failed]),))()
 
@@ -219,7 +238,7 @@ def test_month_ends_at_midnight_of_its_time_zone() -> None:
     month = Month(2026, 10, "Europe/Berlin")
     days = list(month.days())
 
-    assert (month.begin, month.end) == (moment("2026-09-30 22:00"), moment("2026-10-31 23:00"))
+    assert (month.start, month.end) == (moment("2026-09-30 22:00"), moment("2026-10-31 23:00"))
     assert len(days) == 31
     assert {end - begin for begin, end in days} == {timedelta(hours=24), timedelta(hours=25)}
     assert str(Month.of(moment("2026-12-31 23:30"), "Europe/Berlin")) == "2027-01"

@@ -14,11 +14,17 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.readiness.objectives import Objectives, judge_objectives
-from etcd_dr.domain.readiness.rpo_history import Past, RestorePoint, RpoHistory, point_of, rpo_history
+from etcd_dr.domain.readiness.objectives import Objectives, evaluate_objectives
+from etcd_dr.domain.readiness.rpo_history import (
+    RpoEvidence,
+    RpoHistory,
+    SnapshotTiming,
+    compute_rpo_history,
+    snapshot_timing,
+)
 from etcd_dr.domain.retention.policy import RetentionPolicy, decide_retention
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalogue import catalogue_of, moment, snapshot
+from fakes.catalog import catalog_of, moment, snapshot
 from rows import rows
 
 BEGIN, HOUR = moment("2026-08-01 00:00"), timedelta(hours=1)
@@ -33,26 +39,28 @@ def history(
 ) -> Callable[[], RpoHistory | None]:
     """Nine tenths of the window are to be kept; snapshots are due `since` then."""
     return lambda: (
-        judge_objectives(
-            catalogue_of(*(each if isinstance(each, Snapshot) else snapshot(at(each)) for each in taken)),
+        evaluate_objectives(
+            catalog_of(*(each if isinstance(each, Snapshot) else snapshot(at(each)) for each in taken)),
             Objectives(rpo=rpo * HOUR, rpo_share=0.9, window=window * HOUR),
             now=at(now),
             policy=RetentionPolicy(**policy),
-            watching_since=at(since),
+            monitored_since=at(since),
         ).history
     )
 
 
 def of_a_day(*taken: int, doubtful: tuple[int, ...] = (), lines_since: int = -5000) -> Callable[[], RpoHistory | None]:
     """The first day with an objective of 2 hours, a month later; retention has left the newest snapshot alone."""
-    past = Past(
-        [RestorePoint.of(at(hour), at(hour)) for hour in taken],
-        doubtful=[RestorePoint.of(at(hour), at(hour)) for hour in doubtful],
-        kept_at=[at(744)],
-        lines_since=at(lines_since),
+    past = RpoEvidence(
+        [SnapshotTiming.of(at(hour), at(hour)) for hour in taken],
+        uncertain_points=[SnapshotTiming.of(at(hour), at(hour)) for hour in doubtful],
+        retained_times=[at(744)],
+        deletions_recorded_since=at(lines_since),
         policy=RetentionPolicy(keep_last=1),
     )
-    return partial(rpo_history, past, objective=2 * HOUR, share_wanted=0.9, since=BEGIN, until=at(24), now=at(744))
+    return partial(
+        compute_rpo_history, past, objective=2 * HOUR, target_share=0.9, since=BEGIN, until=at(24), now=at(744)
+    )
 
 
 HISTORIES = {
@@ -111,10 +119,10 @@ def test_history_is_told(tell: Callable[[], RpoHistory], fields: dict[str, float
 
 
 def test_gaps_are_told_from_end_to_end_and_nothing_of_an_empty_store() -> None:
-    long, partly_known = of_a_day(-4, 27)().stretches, of_a_day(0, 24, lines_since=12)().stretches
+    long, partly_known = of_a_day(-4, 27)().gaps, of_a_day(0, 24, lines_since=12)().gaps
 
-    assert [(each.begin, each.end) for each in long] == [(at(-2), at(27))]
-    assert [(each.is_known, in_hours(each.end - each.begin)) for each in partly_known] == [(False, 12), (True, 10)]
+    assert [(each.start, each.end) for each in long] == [(at(-2), at(27))]
+    assert [(each.is_known, in_hours(each.end - each.start)) for each in partly_known] == [(False, 12), (True, 10)]
     assert history(now=0)() is None
 
 
@@ -123,8 +131,8 @@ QUARTERS = st.lists(st.integers(0, 4 * 24 * 5), min_size=1, max_size=40, unique=
 
 def assert_claims_no_more(told: RpoHistory, truth: RpoHistory) -> None:
     assert told.missed <= truth.missed
-    assert told.kept <= truth.kept
-    assert told.kept + told.missed + told.unknown == told.until - told.since
+    assert told.met <= truth.met
+    assert told.met + told.missed + told.unknown == told.until - told.since
 
 
 @given(QUARTERS, st.integers(1, 30), st.tuples(*[st.integers(0, 5)] * 3), st.sampled_from([None, 3 * HOUR, 30 * HOUR]))
@@ -135,7 +143,7 @@ def test_what_retention_removes_is_never_told_as_missed_nor_as_kept(
     policy = {"keep_last": counts[0], "keep_hourly": counts[1], "keep_daily": counts[2], "keep_within": within}
     hours, rpo, left = [quarter / 4 for quarter in quarters], half_hours / 2, []
     for hour in hours:
-        plan = decide_retention(catalogue_of(*left, snapshot(at(hour))), RetentionPolicy(**policy), now=at(hour))
+        plan = decide_retention(catalog_of(*left, snapshot(at(hour))), RetentionPolicy(**policy), now=at(hour))
         left = [decision.snapshot for decision in plan.kept]
     now = hours[-1] + 1
 
@@ -144,7 +152,7 @@ def test_what_retention_removes_is_never_told_as_missed_nor_as_kept(
     assert_claims_no_more(history(*left, now=now, rpo=rpo, since=0, **policy)(), truth)
     assert_claims_no_more(history(*hours, now=now, rpo=rpo, since=0, **policy)(), truth)
     missed = sum(max(later - earlier - rpo, 0) for earlier, later in pairwise([0, *hours, now]))
-    assert (in_hours(truth.missed), in_hours(truth.kept)) == (missed, now - missed)
+    assert (in_hours(truth.missed), in_hours(truth.met)) == (missed, now - missed)
 
 
 @given(QUARTERS, st.sets(st.integers(0, 39)), st.integers(0, 24 * 5), st.tuples(st.integers(0, 60), st.integers(1, 60)))
@@ -155,13 +163,17 @@ def test_what_was_removed_without_a_line_is_never_told_as_missed_nor_as_kept(
     forgotten = [s for n, s in enumerate(everything[:-1]) if n in removed and s.taken_at < at(lines_since)]
 
     def of(left: list[Snapshot], **known: object) -> RpoHistory:
-        past = Past([point_of(s) for s in left], kept_at=[everything[-1].taken_at], watching_since=BEGIN, **known)
+        past = RpoEvidence(
+            [snapshot_timing(s) for s in left], retained_times=[everything[-1].taken_at], monitored_since=BEGIN, **known
+        )
         since, until = at(window[0]), at(sum(window))
-        return rpo_history(past, objective=3 * HOUR, share_wanted=0.99, since=since, until=until, now=at(200))
+        return compute_rpo_history(past, objective=3 * HOUR, target_share=0.99, since=since, until=until, now=at(200))
 
-    truth = of(everything, lines_since=None, policy=RetentionPolicy())
+    truth = of(everything, deletions_recorded_since=None, policy=RetentionPolicy())
     told = of(
-        [s for s in everything if s not in forgotten], lines_since=at(lines_since), policy=RetentionPolicy(keep_last=1)
+        [s for s in everything if s not in forgotten],
+        deletions_recorded_since=at(lines_since),
+        policy=RetentionPolicy(keep_last=1),
     )
 
     assert_claims_no_more(told, truth)

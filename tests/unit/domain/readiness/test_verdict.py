@@ -16,18 +16,18 @@ from etcd_dr.config.load import parse_config
 from etcd_dr.documents.readiness import ReadinessDocument
 from etcd_dr.domain.digest import Digest
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
-from etcd_dr.domain.nodes.distributions import K3S, Server
+from etcd_dr.domain.nodes.distributions import K3S, DistributionServer
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.nodes.report import NodeAccess
 from etcd_dr.domain.readiness.objectives import RtoBasis
 from etcd_dr.domain.readiness.verdict import (
     ReadinessFacts,
-    ReadinessTerms,
-    Recoverable,
-    Weight,
-    judge_readiness,
+    ReadinessSettings,
+    ReadinessSeverity,
+    ReadinessVerdict,
+    evaluate_readiness,
 )
-from etcd_dr.domain.snapshots.keys import KeysAtHand
+from etcd_dr.domain.snapshots.keys import AvailableKeys
 from etcd_dr.domain.snapshots.manifest import (
     CompanionEntry,
     CompanionsFacts,
@@ -35,13 +35,13 @@ from etcd_dr.domain.snapshots.manifest import (
     StageFacts,
     TopologyMember,
 )
-from etcd_dr.domain.snapshots.pin import KeyFall, Pin
-from etcd_dr.domain.snapshots.proof import DrillRecord, ProofLevel, ProofOrigin, ProofResult
+from etcd_dr.domain.snapshots.mass_deletion import PINNED_BY, MassDeletionThresholds
+from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
-from etcd_dr.domain.snapshots.tripwire import PINNED_BY, TripwireTerms
+from etcd_dr.domain.snapshots.verification import DrillRecord, VerificationLevel, VerificationOrigin, VerificationResult
 from etcd_dr.errors import Failure
-from etcd_dr.workflows.readiness.terms import drill_max_age, readiness_terms
-from fakes.catalogue import catalogue_of, moment, snapshot, with_proof
+from etcd_dr.workflows.readiness.settings import drill_max_age, readiness_settings
+from fakes.catalog import catalog_of, moment, snapshot, with_proof
 from rows import rows
 
 NOW = moment("2026-08-20 03:30")
@@ -65,7 +65,9 @@ def kept(*, missing: str = "", file: str = "") -> CompanionsFacts:
 
 def drilled(one: Snapshot, result: str = "passed", *, days_ago: int = 0, **more: object) -> Snapshot:
     record = DrillRecord(phases=PHASES, rto_seconds=30.0)
-    return with_proof(one, ProofLevel.RESTORABLE, ProofResult(result), at=NOW - days_ago * DAY, drill=record, **more)
+    return with_proof(
+        one, VerificationLevel.RESTORABLE, VerificationResult(result), at=NOW - days_ago * DAY, drill=record, **more
+    )
 
 
 def plain(
@@ -79,7 +81,7 @@ def plain(
 
 def sound(at: str = "03:00", **how: object) -> Snapshot:
     """A snapshot about which there is nothing to say."""
-    return drilled(with_proof(plain(at, **how), ProofLevel.CONSISTENT, at=NOW))
+    return drilled(with_proof(plain(at, **how), VerificationLevel.CONSISTENT, at=NOW))
 
 
 def with_keys(at: str, live_keys: int, reason: str = "on-demand") -> Snapshot:
@@ -96,7 +98,7 @@ def facts(*snapshots: Snapshot, **more: object) -> ReadinessFacts:
     known = ReadinessFacts(
         cluster="prod",
         now=NOW,
-        catalogue=catalogue_of(*snapshots or (sound("02:00"), sound())),
+        catalog=catalog_of(*snapshots or (sound("02:00"), sound())),
         read_at=NOW - timedelta(seconds=30),
         schedule_gap=HOUR,
         next_start_at=NOW + 30 * MINUTE,
@@ -106,24 +108,27 @@ def facts(*snapshots: Snapshot, **more: object) -> ReadinessFacts:
 
 
 def under(*snapshots: Snapshot, **terms: object) -> ReadinessFacts:
-    return facts(*snapshots, terms=ReadinessTerms(**terms))
+    return facts(*snapshots, settings=ReadinessSettings(**terms))
 
 
 def at_hand(*keys: object, **more: object) -> ReadinessFacts:
     """The newest snapshot is for Alice and Bob."""
-    return facts(sound(keys=ALICE | BOB), keys_at_hand=KeysAtHand(*keys, **more))
+    return facts(sound(keys=ALICE | BOB), available_keys=AvailableKeys(*keys, **more))
 
 
 REFUSED = Failure("store.unreachable", "connection refused", "See: etcd-dr snapshot list")
-EMPTY, NOT_READ = facts(catalogue=catalogue_of()), facts(catalogue=None, read_at=None)
+EMPTY, NOT_READ = facts(catalog=catalog_of()), facts(catalog=None, read_at=None)
 UNSCHEDULED = facts(schedule_gap=None, next_start_at=None)
 DAMAGED = (sound("02:10"), plain(state="damaged"))
-UNOPENED = drilled(plain(keys=ALICE | BOB), made_from=ProofOrigin.SCRATCH)
-FULL, BARE, TRIPWIRE = with_keys("02:00", 4000), with_keys("03:00", 1000), TripwireTerms()
-FALL = KeyFall(keys_before=2000, before_at=NOW - 80 * MINUTE, keys_after=500, at=NOW - 80 * MINUTE)
+UNOPENED = drilled(plain(keys=ALICE | BOB), made_from=VerificationOrigin.SCRATCH)
+FULL, BARE, TRIPWIRE = with_keys("02:00", 4000), with_keys("03:00", 1000), MassDeletionThresholds()
+FALL = KeyCountDrop(keys_before=2000, before_at=NOW - 80 * MINUTE, keys_after=500, at=NOW - 80 * MINUTE)
 TRIPPED = replace(sound("02:00"), pin=Pin(at=FALL.at, by=PINNED_BY, reason="mass deletion", fall=FALL))
 SA_KEY, TOKEN = "cp1/etc/kubernetes/pki/sa.key", "/var/lib/rancher/k3s/server/token"
-NO_SA_KEY, NO_TOKEN = facts(sound(companions=kept(missing=SA_KEY))), under(sound(companions=None), server=Server(K3S))
+NO_SA_KEY, NO_TOKEN = (
+    facts(sound(companions=kept(missing=SA_KEY))),
+    under(sound(companions=None), server=DistributionServer(K3S)),
+)
 
 VERDICTS = {
     "no snapshot": (EMPTY, "no snapshot.none"),
@@ -160,8 +165,8 @@ VERDICTS = {
         "yes-but drill.failed",
     ),
     "proofs on the scratch copy try no key": (facts(UNOPENED), "yes-but key.never_tried"),
-    "a configured key needs no recorded test": (facts(UNOPENED, keys_at_hand=KeysAtHand(BOB)), "yes"),
-    "opening the stored one does": (facts(with_proof(UNOPENED, ProofLevel.INTACT, at=NOW)), "yes"),
+    "a configured key needs no recorded test": (facts(UNOPENED, available_keys=AvailableKeys(BOB)), "yes"),
+    "opening the stored one does": (facts(with_proof(UNOPENED, VerificationLevel.INTACT, at=NOW)), "yes"),
     "so does opening one for one of its keys": (facts(sound("02:00", keys=ALICE), UNOPENED), "yes"),
     "or for both": (facts(sound("02:00", keys=ALICE | BOB), UNOPENED), "yes"),
     "but not one that another key opens too": (
@@ -174,8 +179,8 @@ VERDICTS = {
     "a key that does not tell its recipient is no alarm": (at_hand(CAROL, ("/stick/key",)), "yes"),
     "the next recipient is not at hand": (at_hand(BOB, next_recipients=CAROL), "yes-but key.next_not_at_hand"),
     "nor has an operator that one": (at_hand(next_recipients=CAROL), "yes"),
-    "the two newest show that keys vanished": (facts(FULL, BARE, tripwire=TRIPWIRE), "yes-but data.mass_deletion"),
-    "an operator knows better": (facts(FULL, with_keys("03:00", 1000, "scheduled"), tripwire=TRIPWIRE), "yes"),
+    "the two newest show that keys vanished": (facts(FULL, BARE, mass_deletion=TRIPWIRE), "yes-but data.mass_deletion"),
+    "an operator knows better": (facts(FULL, with_keys("03:00", 1000, "scheduled"), mass_deletion=TRIPWIRE), "yes"),
     "without a tripwire nobody compares": (facts(FULL, BARE), "yes"),
     "the newest is what a mass deletion left": (facts(TRIPPED, sound()), "yes-but data.mass_deletion"),
     "which ends by itself": (under(TRIPPED, sound(), mass_deletion_hold=5 * MINUTE), "yes"),
@@ -183,7 +188,10 @@ VERDICTS = {
     "companions may be kept elsewhere": (facts(sound("02:00"), sound(companions=None)), "yes"),
     "unless they are wanted": (under(sound(companions=None), keeps_companions=True), "yes-but companions.missing"),
     "k3s needs its server token": (NO_TOKEN, "yes-but restore.server_token"),
-    "which may lie beside it": (under(sound(companions=kept(file=f"local{TOKEN}")), server=Server(K3S)), "yes"),
+    "which may lie beside it": (
+        under(sound(companions=kept(file=f"local{TOKEN}")), server=DistributionServer(K3S)),
+        "yes",
+    ),
     "the nodes are unknown": (facts(node_access=()), "yes-but nodes.not_checked"),
     "one node is inaccessible": (facts(node_access=(ACCESSIBLE, INACCESSIBLE)), "yes-but nodes.no_access"),
     "no node is accessible": (facts(node_access=(INACCESSIBLE,)), "no nodes.no_access"),
@@ -194,9 +202,12 @@ VERDICTS = {
 
 @rows("known, verdict", VERDICTS)
 def test_readiness_is_judged(known: ReadinessFacts, verdict: str) -> None:
-    found = judge_readiness(known)
+    found = evaluate_readiness(known)
 
-    assert [found.answer.value, *(r.code for r in found.reasons if r.weight is not Weight.NOTE)] == verdict.split()
+    assert [
+        found.verdict.value,
+        *(r.code for r in found.reasons if r.severity is not ReadinessSeverity.NOTE),
+    ] == verdict.split()
 
 
 ROTATED = (sound("02:00", keys=ALICE | BOB), sound(keys=CAROL))
@@ -207,7 +218,7 @@ NOTES = {
     "an RTO at risk": (under(rto_objective=timedelta(seconds=31)), "objective.rto"),
     "an RPO at risk": (under(rpo_objective=45 * MINUTE), "objective.rpo"),
     "older ones are under another key": (facts(*ROTATED), "key.of_older"),
-    "also for who has the new one": (facts(*ROTATED, keys_at_hand=KeysAtHand(CAROL)), "key.of_older"),
+    "also for who has the new one": (facts(*ROTATED, available_keys=AvailableKeys(CAROL)), "key.of_older"),
     "a pinned one is damaged": (
         facts(snapshot("2026-08-19 03:00", state="damaged", pinned=True), sound("02:00"), sound()),
         "pin.damaged",
@@ -221,17 +232,17 @@ NOTES = {
 
 @rows("known, notes", NOTES)
 def test_notes_change_nothing(known: ReadinessFacts, notes: str) -> None:
-    found = judge_readiness(known)
+    found = evaluate_readiness(known)
 
-    assert (found.answer, [(r.code, r.weight) for r in found.reasons]) == (
-        Recoverable.YES,
-        [(code, Weight.NOTE) for code in notes.split()],
+    assert (found.verdict, [(r.code, r.severity) for r in found.reasons]) == (
+        ReadinessVerdict.YES,
+        [(code, ReadinessSeverity.NOTE) for code in notes.split()],
     )
 
 
 WORDS = {
     "since when the store is silent": (facts(store_failure=REFUSED), "summary", "last read 2026-08-20 03:29:30 UTC"),
-    "what to pin": (facts(FULL, BARE, tripwire=TRIPWIRE), "next_step", f"etcd-dr snapshot pin {FULL.id}"),
+    "what to pin": (facts(FULL, BARE, mass_deletion=TRIPWIRE), "next_step", f"etcd-dr snapshot pin {FULL.id}"),
     "what is pinned": (facts(TRIPPED, sound()), "summary", str(TRIPPED.id)),
     "which companion is missing": (NO_SA_KEY, "summary", SA_KEY),
     "where the token lies": (NO_TOKEN, "next_step", TOKEN),
@@ -240,11 +251,11 @@ WORDS = {
 
 @rows("known, field, words", WORDS)
 def test_reason_names_what_it_is_about(known: ReadinessFacts, field: str, words: str) -> None:
-    assert words in getattr(judge_readiness(known).reasons[0], field)
+    assert words in getattr(evaluate_readiness(known).reasons[0], field)
 
 
 def test_loss_grows_until_the_next_snapshot_and_counts_from_the_one_that_a_recovery_begins_with() -> None:
-    well, unscheduled, damaged, empty = map(judge_readiness, (facts(), UNSCHEDULED, facts(*DAMAGED), EMPTY))
+    well, unscheduled, damaged, empty = map(evaluate_readiness, (facts(), UNSCHEDULED, facts(*DAMAGED), EMPTY))
 
     assert (well.rpo.age, well.rpo.projected, unscheduled.rpo.projected) == (30 * MINUTE, HOUR, None)
     assert (damaged.source, damaged.rpo.age) == (DAMAGED[0], 80 * MINUTE)
@@ -252,9 +263,9 @@ def test_loss_grows_until_the_next_snapshot_and_counts_from_the_one_that_a_recov
 
 
 def test_summary_is_the_weightiest_reason_and_what_was_read_last_is_told() -> None:
-    silent = judge_readiness(facts(*DAMAGED, failures=1, store_failure=REFUSED))
+    silent = evaluate_readiness(facts(*DAMAGED, failures=1, store_failure=REFUSED))
 
-    assert judge_readiness(facts()).summary == "yes"
+    assert evaluate_readiness(facts()).summary == "yes"
     assert silent.summary.startswith("unknown: cannot read the store")
     assert silent.source == DAMAGED[0]
 
@@ -265,7 +276,7 @@ def test_estimate_is_what_a_drill_measured_and_what_the_nodes_add() -> None:
     members = tuple(TopologyMember(id=str(n), name=f"m{n}", peer_urls=(), client_urls=()) for n in range(3))
     each = (sound(), plain(), sound(**large), sound(**large, topology=members))
 
-    measured, guessed, alone, three = (judge_readiness(facts(one)).estimate for one in each)
+    measured, guessed, alone, three = (evaluate_readiness(facts(one)).estimate for one in each)
 
     assert (measured.restore_seconds, measured.nodes_seconds, measured.seconds) == (30.0, 20.0, 50.0)
     assert (measured.basis, guessed.basis, guessed.drilled_at) == (RtoBasis.DRILL, RtoBasis.ESTIMATE, None)
@@ -273,7 +284,7 @@ def test_estimate_is_what_a_drill_measured_and_what_the_nodes_add() -> None:
 
 
 def test_document_keeps_what_is_not_known_as_null() -> None:
-    whole, empty = (ReadinessDocument.of(judge_readiness(each)).to_dict() for each in (facts(), NOT_READ))
+    whole, empty = (ReadinessDocument.of(evaluate_readiness(each)).to_dict() for each in (facts(), NOT_READ))
 
     assert set(whole) == set(empty)
     assert (whole["recoverable"], whole["exit_status"], whole["as_of"]) == ("yes", 0, "2026-08-20T03:29:30Z")
@@ -298,7 +309,7 @@ def test_terms_are_as_configured() -> None:
     """A store that takes ten seconds is not unknown because somebody reads it every second."""
     (target,) = resolve_all(parse_config(CONFIG, {}, subject="the test"))
 
-    terms, hasty = (readiness_terms(target, now=NOW, reading_interval=each) for each in (10 * MINUTE, MINUTE / 60))
+    terms, hasty = (readiness_settings(target, now=NOW, reading_interval=each) for each in (10 * MINUTE, MINUTE / 60))
 
     assert (terms.platform, terms.keeps_companions) == ("static-pod", True)
     assert (terms.rto_objective, terms.rpo_objective) == (15 * MINUTE, 2 * HOUR)
@@ -318,4 +329,4 @@ def test_age_of_drills_is_said_or_follows_from_their_schedule(said: str, age: ti
     """One answer for health, readiness, kit and metrics: of a schedule's drills one may fail, two in a row may not."""
     (target,) = resolve_all(parse_config(CONFIG.replace("max_age: 30d", said), {}, subject="the test"))
 
-    assert drill_max_age(target, now=NOW) == readiness_terms(target, now=NOW).drill_max_age == age
+    assert drill_max_age(target, now=NOW) == readiness_settings(target, now=NOW).drill_max_age == age

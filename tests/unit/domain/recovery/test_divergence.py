@@ -6,7 +6,7 @@ from etcd_dr.domain.database import HashKv
 from etcd_dr.domain.members.cluster_view import ClusterView
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.domain.recovery.assessment import MemberHash
-from etcd_dr.domain.recovery.divergence import hash_question, judge_divergence
+from etcd_dr.domain.recovery.divergence import detect_divergence, plan_hash_request
 from fakes.observations import all_bent, bent, healthy, member_id, silent, without_quorum
 from rows import rows
 
@@ -35,21 +35,21 @@ DIVERGENCES = {
 
 @rows("seen, asked, odd, is_dispute", DIVERGENCES)
 def test_who_differs(seen: Observation, asked: tuple[MemberHash, ...], odd: str, is_dispute: bool) -> None:
-    found = judge_divergence(ClusterView.of(seen), asked)
+    found = detect_divergence(ClusterView.of(seen), asked)
 
-    assert (set(found.odd), bool(found.dispute)) == (set(map(member_id, odd.split())), is_dispute)
-    assert asked != hashes(7, 7, 7) or len(found.alike) == 3
+    assert (set(found.outliers), bool(found.conflict)) == (set(map(member_id, odd.split())), is_dispute)
+    assert asked != hashes(7, 7, 7) or len(found.matching) == 3
 
 
 def test_hashes_of_large_served_databases_are_not_asked_without_a_hint() -> None:
     """Asking holds a member up for seconds."""
     large = all_bent(healthy(3), status={"db_size_bytes": 1 << 30})
 
-    assert hash_question(ClusterView.of(large), None) is None
-    assert hash_question(ClusterView.of(healthy(3)), None) is not None
-    assert hash_question(ClusterView.of(bent(large, "m3", status={"revision": 990})), None) is not None
+    assert plan_hash_request(ClusterView.of(large), None) is None
+    assert plan_hash_request(ClusterView.of(healthy(3)), None) is not None
+    assert plan_hash_request(ClusterView.of(bent(large, "m3", status={"revision": 990})), None) is not None
     assert (
-        hash_question(ClusterView.of(bent(large, "m3", status={"errors": ("memberID:259 alarm:CORRUPT ",)})), None)
+        plan_hash_request(ClusterView.of(bent(large, "m3", status={"errors": ("memberID:259 alarm:CORRUPT ",)})), None)
         is not None
     )
 
@@ -59,7 +59,7 @@ def test_survivors_without_quorum_are_asked_at_the_revision_that_all_have() -> N
     large = all_bent(healthy(5), status={"db_size_bytes": 1 << 30})
     seen = without_quorum(silent(bent(large, "m2", status={"revision": 800}), "m3", "m4", "m5"))
 
-    question = hash_question(ClusterView.of(seen), None)
+    question = plan_hash_request(ClusterView.of(seen), None)
 
     assert question is not None
     assert (set(question.endpoints), question.revision) == ({member_id("m1"), member_id("m2")}, 800)

@@ -4,21 +4,26 @@ from __future__ import annotations
 
 import pytest
 
-from etcd_dr.domain.recovery.estimates import duration_text
-from etcd_dr.domain.snapshots.restore_rates import Rates
-from fakes.catalogue import snapshot
+from etcd_dr.domain.recovery.estimates import format_duration_estimate
+from etcd_dr.domain.snapshots.restore_rates import RestoreRates
+from fakes.catalog import snapshot
 
 
 def test_fetching_takes_the_slower_of_download_and_decoding_and_then_the_proof() -> None:
-    rates = Rates(download_bytes_per_second=10.0, decode_bytes_per_second=100.0, verify_bytes_per_second=1000.0)
+    rates = RestoreRates(download_bytes_per_second=10.0, decode_bytes_per_second=100.0, verify_bytes_per_second=1000.0)
 
     assert rates.fetch_seconds(stored_bytes=100, plain_bytes=500) == 10.5
     assert rates.fetch_seconds(stored_bytes=10, plain_bytes=500) == 5.5
 
 
 def test_starting_takes_longer_with_more_keys_and_with_a_kubelet() -> None:
-    assert Rates().serve_seconds(keys=10_000_000) - Rates().serve_seconds(keys=None) == pytest.approx(70.0)
-    assert Rates.observed([], platform="static-pod").start_seconds > Rates.observed([], platform="local").start_seconds
+    assert RestoreRates().serve_seconds(keys=10_000_000) - RestoreRates().serve_seconds(keys=None) == pytest.approx(
+        70.0
+    )
+    assert (
+        RestoreRates.observed([], platform="static-pod").start_seconds
+        > RestoreRates.observed([], platform="local").start_seconds
+    )
 
 
 def test_own_snapshots_replace_the_default_unless_they_are_small() -> None:
@@ -27,11 +32,11 @@ def test_own_snapshots_replace_the_default_unless_they_are_small() -> None:
         database=small.manifest.database.replace(size_bytes=30_000_000), duration_seconds=2.0
     )
 
-    assert Rates.observed([small]) == Rates()
-    assert Rates.observed([small.with_records(manifest=large)]).snapshot_bytes_per_second == 15_000_000
+    assert RestoreRates.observed([small]) == RestoreRates()
+    assert RestoreRates.observed([small.with_records(manifest=large)]).snapshot_bytes_per_second == 15_000_000
 
 
 def test_duration_for_people_is_never_less_than_it_is() -> None:
     told = {45: "45 s", 406: "7 min", 720: "12 min", 12_000: "3 h 20 min", 400_000: "5 days"}
 
-    assert {seconds: duration_text(seconds) for seconds in told} == told
+    assert {seconds: format_duration_estimate(seconds) for seconds in told} == told

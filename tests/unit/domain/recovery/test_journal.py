@@ -7,7 +7,7 @@ from datetime import timedelta
 import pytest
 
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, JournalProgress, RecoveryLock, RecoveryState
-from etcd_dr.domain.recovery.status import WatchedRecovery, WatchedState
+from etcd_dr.domain.recovery.status import MonitoredRecovery, MonitoredRecoveryState
 from fakes.clock import MORNING
 from rows import rows
 
@@ -43,17 +43,17 @@ PROGRESS = {
 def test_entries_add_up(said: str, state: str, done: str, touched: str) -> None:
     progress = JournalProgress.of(journal(f"begun, {said}"))
 
-    assert (progress.state, progress.done, progress.touched) == (state, set(done), tuple(touched))
+    assert (progress.state, progress.done, progress.started_steps) == (state, set(done), tuple(touched))
 
 
 def test_progress_remembers_facts_waits_and_a_failure_until_it_is_overcome() -> None:
     new, failed = JournalProgress.of([]), "begun, intent a, failed a"
     overcome = JournalProgress.of(journal(f"{failed}, intent a, done a, intent hand, stopped hand"))
 
-    assert (new.state, new.begun_at) == (RecoveryState.NEW, None)
+    assert (new.state, new.started_at) == (RecoveryState.NEW, None)
     assert JournalProgress.of(journal(failed)).last_failure is not None
-    assert (overcome.last_failure, overcome.facts["a"], overcome.waited_for) == (None, {"n": 5}, {"hand"})
-    assert {state for state in RecoveryState if state.is_over} == {"finished", "aborted"}
+    assert (overcome.last_failure, overcome.facts["a"], overcome.paused_steps) == (None, {"n": 5}, {"hand"})
+    assert {state for state in RecoveryState if state.is_terminal} == {"finished", "aborted"}
 
 
 WATCHED = {
@@ -74,7 +74,7 @@ WATCHED = {
 
 @pytest.mark.parametrize(("said", "state"), WATCHED.items())
 def test_failure_lasts_until_somebody_goes_on_or_back(said: str, state: str) -> None:
-    found = WatchedRecovery.of(journal(said), lock=LOCK if state not in ("finished", "aborted") else None)
+    found = MonitoredRecovery.of(journal(said), lock=LOCK if state not in ("finished", "aborted") else None)
 
     assert (found.state.value, found.changed_at) == (state, journal(said)[-1].at)
     assert bool(found.next_step) is not found.state.is_over
@@ -82,12 +82,12 @@ def test_failure_lasts_until_somebody_goes_on_or_back(said: str, state: str) -> 
 
 def test_next_step_is_one_that_would_not_be_refused() -> None:
     """`resume` releases the lock of what is over; what never began, or goes back already, can only be aborted."""
-    over, never_began = WatchedRecovery.of(journal("begun, finished"), lock=LOCK), WatchedRecovery.only_locked(LOCK)
-    going_back = WatchedRecovery.of(journal("begun, aborting, undo-intent a, failed a"), lock=LOCK)
+    over, never_began = MonitoredRecovery.of(journal("begun, finished"), lock=LOCK), MonitoredRecovery.from_lock(LOCK)
+    going_back = MonitoredRecovery.of(journal("begun, aborting, undo-intent a, failed a"), lock=LOCK)
 
     assert (over.state, never_began.state, never_began.changed_at) == (
-        WatchedState.LOCKED,
-        WatchedState.LOCKED,
+        MonitoredRecoveryState.LOCKED,
+        MonitoredRecoveryState.LOCKED,
         MORNING,
     )
     assert f"recover resume {ID}" in over.next_step
@@ -98,6 +98,6 @@ def test_next_step_is_one_that_would_not_be_refused() -> None:
 def test_long_words_of_a_step_are_one_line() -> None:
     first, last = journal("begun, failed a")
 
-    found = WatchedRecovery.of([first, last.model_copy(update={"detail": "x" * 500 + "\nand more"})], lock=LOCK)
+    found = MonitoredRecovery.of([first, last.model_copy(update={"detail": "x" * 500 + "\nand more"})], lock=LOCK)
 
     assert found.detail == "x" * 200

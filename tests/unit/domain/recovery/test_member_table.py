@@ -7,43 +7,45 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.cluster import Member, id_text
+from etcd_dr.domain.cluster import Member, format_etcd_id
 from etcd_dr.domain.database import DatabasePeek
 from etcd_dr.domain.members.cluster_view import ClusterView
-from etcd_dr.domain.members.observation import Answer, Observation
-from etcd_dr.domain.nodes.etcd import DataState, Launch
+from etcd_dr.domain.members.observation import Observation, ProbeResult
+from etcd_dr.domain.nodes.etcd import DataState, LaunchConfig
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.recovery.assessment import (
-    Gathered,
+    AssessmentInput,
     MemberAssessment,
     MemberVerdict,
-    NodeLook,
+    NodeInspection,
     QuorumStatus,
-    judge_voters,
+    assess_quorum,
 )
-from etcd_dr.domain.recovery.member_table import MemberTable, list_members
+from etcd_dr.domain.recovery.member_table import MemberTable, build_member_table
 from etcd_dr.domain.snapshots.manifest import TopologyMember
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
-from fakes.catalogue import catalogue_of, snapshot
+from fakes.catalog import catalog_of, snapshot
 from fakes.clock import MORNING
 from fakes.observations import CLUSTER_ID, healthy, member_id, row
 from rows import rows
 
 NOBODY = Observation(MORNING, ())
-UNREACHABLE: Answer[NodeReport] = Answer.failed(Failure("node.unreachable", "no route"))
+UNREACHABLE: ProbeResult[NodeReport] = ProbeResult.failed(Failure("node.unreachable", "no route"))
 
 
 def look(
     node: str, *, name: str = "", peer: str = "", member: int | None = None, peek: DatabasePeek | None = None
-) -> NodeLook:
+) -> NodeInspection:
     """Return a look at a node that starts etcd under this name, with this peer host and this member's data."""
-    launch = Launch(name, "/data", (f"https://{peer}.example:2380",) if peer else (), ()) if name or peer else None
+    launch = (
+        LaunchConfig(name, "/data", (f"https://{peer}.example:2380",) if peer else (), ()) if name or peer else None
+    )
     data = DataState("/data", exists=True, has_wal=True, cluster_id=CLUSTER_ID, member_id=member, peek=peek)
-    return NodeLook(node, "", Answer(NodeReport(node, is_running=False, etcd=launch, data=data)))
+    return NodeInspection(node, "", ProbeResult(NodeReport(node, is_running=False, etcd=launch, data=data)))
 
 
-def stopped(name: str, knows: int, applied: int, *members: Member) -> NodeLook:
+def stopped(name: str, knows: int, applied: int, *members: Member) -> NodeInspection:
     """Return a stopped node whose database lists m1 up to m`knows`, and has applied so much."""
     listed = {member_id(f"m{n}"): (f"https://m{n}.example:2380",) for n in range(1, knows + 1)}
     return look(
@@ -51,9 +53,9 @@ def stopped(name: str, knows: int, applied: int, *members: Member) -> NodeLook:
     )
 
 
-def table(seen: Observation, *looks: NodeLook, **more: Any) -> MemberTable:
-    return list_members(
-        Gathered("prod", "local", MORNING, seen, looks, **more), ClusterView.of(seen), cluster_id=CLUSTER_ID
+def table(seen: Observation, *looks: NodeInspection, **more: Any) -> MemberTable:
+    return build_member_table(
+        AssessmentInput("prod", "local", MORNING, seen, looks, **more), ClusterView.of(seen), cluster_id=CLUSTER_ID
     )
 
 
@@ -64,14 +66,17 @@ HOMES = {
     ),
     "data names the member where nothing else does": ([look("a", member=member_id("m2"))], ["", "a"]),
     "a node that cannot be looked at is known by name or address": (
-        [NodeLook("m1", "ssh root@10.0.0.1", UNREACHABLE), NodeLook("b", "ssh root@m2.example", UNREACHABLE)],
+        [
+            NodeInspection("m1", "ssh root@10.0.0.1", UNREACHABLE),
+            NodeInspection("b", "ssh root@m2.example", UNREACHABLE),
+        ],
         ["m1", "b"],
     ),
 }
 
 
 @rows("looks, nodes", HOMES)
-def test_members_are_found_on_their_nodes(looks: list[NodeLook], nodes: list[str]) -> None:
+def test_members_are_found_on_their_nodes(looks: list[NodeInspection], nodes: list[str]) -> None:
     assert [(each.name, each.node) for each in table(healthy(2), *looks).rows] == [("m1", nodes[0]), ("m2", nodes[1])]
 
 
@@ -84,12 +89,12 @@ def test_each_node_is_used_once_and_the_rest_are_rows() -> None:
 def test_newest_manifest_names_the_members_when_nobody_answers() -> None:
     """And a node with our data that the manifest does not know votes: it joined after the snapshot."""
     told = tuple(
-        TopologyMember(id=id_text(m.id), name=m.name, peer_urls=m.peer_urls, client_urls=m.client_urls)
+        TopologyMember(id=format_etcd_id(m.id), name=m.name, peer_urls=m.peer_urls, client_urls=m.client_urls)
         for m in (row("m1"), row("m2"))
     )
-    stored = catalogue_of(Snapshot.of(snapshot("2026-08-20 02:00").manifest.replace(topology=told)))
+    stored = catalog_of(Snapshot.of(snapshot("2026-08-20 02:00").manifest.replace(topology=told)))
 
-    found = table(NOBODY, look("m1", name="m1"), look("m3", name="m3", member=0x99), catalogue=Answer(stored))
+    found = table(NOBODY, look("m1", name="m1"), look("m3", name="m3", member=0x99), catalog=ProbeResult(stored))
 
     assert [(r.name, r.node) for r in found.rows if r.is_voter] == [("m1", "m1"), ("m2", ""), ("m3", "m3")]
     assert not found.is_live
@@ -110,17 +115,19 @@ VOTERS = {
 
 
 @rows("seen, looks, voters", VOTERS)
-def test_removed_member_has_no_vote(seen: Observation, looks: list[NodeLook], voters: str) -> None:
+def test_removed_member_has_no_vote(seen: Observation, looks: list[NodeInspection], voters: str) -> None:
     assert [each.name for each in table(seen, *looks).rows if each.is_voter] == voters.split()
 
 
 def test_newest_database_names_who_was_only_added() -> None:
     """A member that restarts without a majority answers no one, and the added one has no data."""
-    launch = Launch("m2", "/data", ("https://m2.example:2380",), ())
+    launch = LaunchConfig("m2", "/data", ("https://m2.example:2380",), ())
     empty = NodeReport("m2", is_running=False, etcd=launch, data=DataState("/data", exists=False))
 
     found = table(
-        NOBODY, stopped("m1", 2, 3000, row("m1"), row("m2", has_started=False)), NodeLook("m2", "", Answer(empty))
+        NOBODY,
+        stopped("m1", 2, 3000, row("m1"), row("m2", has_started=False)),
+        NodeInspection("m2", "", ProbeResult(empty)),
     )
 
     assert [(r.node, r.member and r.member.name) for r in found.rows if r.is_voter] == [("m1", "m1"), ("m2", "")]
@@ -148,14 +155,14 @@ QUORUMS = {
 
 @pytest.mark.parametrize(("quorum", "verdicts"), [(quorum, each) for quorum in QUORUMS for each in QUORUMS[quorum]])
 def test_quorum_is_lost_only_where_the_able_and_the_unknown_are_no_majority(quorum: str, verdicts: str) -> None:
-    found = judge_voters(members(verdicts), is_held=False, held_because="")
+    found = assess_quorum(members(verdicts), has_quorum=False, quorum_reason="")
 
     assert found.quorum == quorum
-    assert found.would_tell or quorum != "cannot-tell"
+    assert found.diagnostic_steps or quorum != "cannot-tell"
 
 
 def test_held_is_what_etcd_says() -> None:
-    found = judge_voters(members("unknown"), is_held=True, held_because="a read was answered")
+    found = assess_quorum(members("unknown"), has_quorum=True, quorum_reason="a read was answered")
 
     assert (found.quorum, found.reason) == (QuorumStatus.HELD, "a read was answered")
 
@@ -163,9 +170,9 @@ def test_held_is_what_etcd_says() -> None:
 def test_each_unknown_member_says_what_would_tell() -> None:
     """A node that was reached needs no way to it: what kept its data from being looked at is named instead."""
     problem, (silent, reached) = "there is no manifest etcd.yaml in /m", members("unknown unknown")
-    reached = replace(reached, node_state=Answer(NodeReport("m2", why_unknown=problem)))
+    reached = replace(reached, node_state=ProbeResult(NodeReport("m2", unknown_reason=problem)))
 
-    told = judge_voters([silent, reached], is_held=False, held_because="").would_tell
+    told = assess_quorum([silent, reached], has_quorum=False, quorum_reason="").diagnostic_steps
 
     assert [sentence.partition(":")[0] for sentence in told] == ["m1", "m2"]
     assert (problem in told[1], "make node" in told[1]) == (True, False)

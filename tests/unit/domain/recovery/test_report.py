@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
-from etcd_dr.domain.recovery.candidate import Candidate, Way
-from etcd_dr.domain.recovery.journal import EntryKind, Facts, JournalEntry
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
+from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, StepFacts
 from etcd_dr.domain.recovery.losses import Loss
 from etcd_dr.domain.recovery.plan import MemberFact, Plan, PlanFacts
-from etcd_dr.domain.recovery.report import compose_report, found_loss, report_markdown
+from etcd_dr.domain.recovery.report import compose_report, format_actual_loss, report_markdown
 from etcd_dr.domain.recovery.steps import (
     AwaitCluster,
     CopyData,
@@ -26,7 +26,7 @@ _WORDS = {"title": "do it", "why": "needed", "check": "looked"}
 PLAN = made_plan("r1").model_copy(
     update={
         "chosen": Candidate(
-            way=Way.RESTORE, target="s1", summary="restore", loss=Loss(revisions=40, text="at most 40")
+            way=RecoveryMethod.RESTORE, target="s1", summary="restore", loss=Loss(revisions=40, text="at most 40")
         ),
         "highest_revision_seen": 140,
         "steps": (
@@ -38,7 +38,7 @@ PLAN = made_plan("r1").model_copy(
         "afterwards": ("restart the kubelets",),
     }
 )
-_RUN: tuple[tuple[int, EntryKind, str, Facts], ...] = (
+_RUN: tuple[tuple[int, EntryKind, str, StepFacts], ...] = (
     (0, EntryKind.BEGUN, "", {}),
     (1, EntryKind.INTENT, "1", {}),
     (11, EntryKind.DONE, "1", {"revision": 100}),
@@ -65,7 +65,7 @@ def test_report_has_times_and_the_real_loss_and_its_page_all_that_is_needed_the_
 
     assert (report.state, report.recovery_seconds) == ("finished", 30)
     assert [(phase.phase, phase.seconds) for phase in report.phases] == [(0, 10), (1, 9), (2, 10)]
-    assert (report.real_loss_revisions, found_loss(report)) == (40, "40 revisions")
+    assert (report.real_loss_revisions, format_actual_loss(report)) == (40, "40 revisions")
     places = "/var/lib/etcd.etcd-dr-r1", "/state/copies/cp1.tar"
     for words in ("30.0 s", "40 revisions", *places, "restart the kubelets", str(PLAN.digest), "| hash | 7 |"):
         assert words in report_markdown(report)
@@ -109,7 +109,7 @@ def test_copies_of_talos_nodes_are_named_too() -> None:
     assert report.safety_copies == {"cp1": "/state/copies/cp1.tar"}
 
 
-def with_facts(step: str, facts: Facts) -> list[JournalEntry]:
+def with_facts(step: str, facts: StepFacts) -> list[JournalEntry]:
     return [entry.model_copy(update={"facts": facts}) if entry.step == step else entry for entry in entries()]
 
 
@@ -124,7 +124,7 @@ def test_loss_that_the_plan_could_not_count_stays_unknown() -> None:
 
     report = compose_report(plan, entries())
 
-    assert (report.real_loss_revisions, found_loss(report)) == (None, "")
+    assert (report.real_loss_revisions, format_actual_loss(report)) == (None, "")
 
 
 def test_loss_includes_writes_between_the_plan_and_the_stop() -> None:

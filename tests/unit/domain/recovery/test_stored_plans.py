@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.recovery.journal import parse, parse_plan_file, plan_document
+from etcd_dr.domain.recovery.journal import parse_plan_file, parse_recovery_record, plan_document
 from etcd_dr.domain.recovery.plan import Plan
 from etcd_dr.errors import JournalDamaged
 from rows import bend
@@ -26,7 +26,7 @@ def test_file_that_an_earlier_version_wrote_has_the_digest_that_it_says(file: Pa
     document = json.loads(body)
     assert str(plan.digest) == document.pop("digest")
     assert [step.title for step in plan.steps] == [step["title"] for step in document["steps"]]
-    assert parse(Plan, json.dumps(document).encode(), subject="plan.json") == plan
+    assert parse_recovery_record(Plan, json.dumps(document).encode(), subject="plan.json") == plan
 
 
 @pytest.mark.parametrize(

@@ -14,21 +14,28 @@ import pytest
 
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer, Observation
+from etcd_dr.domain.members.observation import NOT_PROBED, Observation, ProbeResult
 from etcd_dr.domain.nodes.etcd import DataState
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import MountUse, ServiceReport, TalosReport, TalosVersion
-from etcd_dr.domain.recovery.assessing import assess
-from etcd_dr.domain.recovery.assessment import Assessment, Gathered, MemberVerdict, NodeLook, QuorumStatus, Statement
-from etcd_dr.domain.recovery.candidate import Candidate, Way
+from etcd_dr.domain.nodes.talos import MountUsage, ServiceReport, TalosReport, TalosVersion
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    AssessmentInput,
+    MemberVerdict,
+    NodeInspection,
+    QuorumStatus,
+    UserDeclaration,
+)
+from etcd_dr.domain.recovery.assessor import assess
+from etcd_dr.domain.recovery.candidate import Candidate, RecoveryMethod
 from etcd_dr.domain.recovery.new_cluster import expected_ids
-from etcd_dr.domain.recovery.new_cluster_options import Situation
+from etcd_dr.domain.recovery.new_cluster_candidates import RecoverySituation
 from etcd_dr.domain.recovery.plan import Plan, PlanOrigin
-from etcd_dr.domain.recovery.planner import make_plan, propose
+from etcd_dr.domain.recovery.planner import build_plan, propose_candidates
 from etcd_dr.domain.recovery.steps import DefragmentMember, DisarmAlarms, RemoveMember, TalosBootstrap, TalosWipe
 from etcd_dr.domain.recovery.talos import IN_CONTAINER, REPLACE_CONTAINER
 from etcd_dr.errors import Failure
-from fakes.catalogue import catalogue_of, snapshot
+from fakes.catalog import catalog_of, snapshot
 from fakes.clock import MORNING
 from rows import rows
 
@@ -39,8 +46,8 @@ FULL = DataState(
 STAMP = PlanOrigin("R", "etcd-dr-token", MORNING, "a@b", "0")
 _TAKEN = snapshot(MORNING - timedelta(hours=1), cluster_id=None)
 _BY_TALOS = _TAKEN.manifest.source.replace(kind="talos")
-STORED = catalogue_of(_TAKEN.with_records(manifest=_TAKEN.manifest.replace(source=_BY_TALOS)))
-UNSEEN = NodeLook("10.0.0.3", "talos 10.0.0.3", Answer.failed(Failure("etcd.unreachable", "no route")))
+STORED = catalog_of(_TAKEN.with_records(manifest=_TAKEN.manifest.replace(source=_BY_TALOS)))
+UNSEEN = NodeInspection("10.0.0.3", "talos 10.0.0.3", ProbeResult.failed(Failure("etcd.unreachable", "no route")))
 LITTLE, BOTH = 1 << 20, ("EPHEMERAL", "ETCD")
 ROOM = ["talos-compact", *["talos-defragment"] * 3, "talos-disarm"]
 END = ["talos-verify", "take-snapshot"]
@@ -60,47 +67,51 @@ def node(
     mode: str = "",
     advertised: int = 1,
     forced: bool = False,
-) -> NodeLook:
+) -> NodeInspection:
     """Return a look at node `10.0.0.N`, whose etcd waits or stands still. `etcd_free` is of a partition of its own."""
     address = f"10.0.0.{number}"
-    mounts = (MountUse("/var", size, free), *([MountUse("/var/lib/etcd", size, etcd_free)] if etcd_free else []))
+    mounts = (MountUsage("/var", size, free), *([MountUsage("/var/lib/etcd", size, etcd_free)] if etcd_free else []))
     spec = {"name": f"cp{number}", "image": "etcd:v3.5.30", "advertisedAddresses": [address, "fd00::1"][:advertised]}
     talos = TalosReport(
         address,
-        version=Answer(TalosVersion(tag, mode=mode)),
-        machine_type=Answer(machine_type),
-        services=Answer((ServiceReport("etcd", service_state),)),
-        etcd_spec=Answer(spec | {"extraArgs": {"force-new-cluster": forced}}),
-        data_directory=Answer(data),
-        mounts=Answer(mounts),
-        etcd_volume=Answer({"type": "partition"}) if etcd_free else NOT_ASKED,
-        members=Answer(tuple(Member(each, "", (), ()) for each in listed_ids)),
+        version=ProbeResult(TalosVersion(tag, mode=mode)),
+        machine_type=ProbeResult(machine_type),
+        services=ProbeResult((ServiceReport("etcd", service_state),)),
+        etcd_spec=ProbeResult(spec | {"extraArgs": {"force-new-cluster": forced}}),
+        data_directory=ProbeResult(data),
+        mounts=ProbeResult(mounts),
+        etcd_volume=ProbeResult({"type": "partition"}) if etcd_free else NOT_PROBED,
+        members=ProbeResult(tuple(Member(each, "", (), ()) for each in listed_ids)),
     )
-    return NodeLook(address, f"talos {address}", Answer(NodeReport.of_talos(talos)))
+    return NodeInspection(address, f"talos {address}", ProbeResult(NodeReport.from_talos(talos)))
 
 
-def down(number: int, **more: Any) -> NodeLook:
+def down(number: int, **more: Any) -> NodeInspection:
     """Return a look at a node that has its data, and whose etcd has failed."""
     return node(number, FULL, service_state="Failed", **more)
 
 
-def seen(*looks: NodeLook, statements: Mapping[str, Statement] | None = None) -> Assessment:
+def seen(*looks: NodeInspection, statements: Mapping[str, UserDeclaration] | None = None) -> Assessment:
     nobody = Observation(MORNING, ())
-    return assess(Gathered("prod", "talos", MORNING, nobody, looks, Answer(STORED), statements=statements or {}))
+    return assess(
+        AssessmentInput("prod", "talos", MORNING, nobody, looks, ProbeResult(STORED), declarations=statements or {})
+    )
 
 
-def way(assessment: Assessment, wanted: Way) -> Candidate:
-    return next(c for c in propose(Situation(assessment, Answer(STORED))) if c.way is wanted)
+def way(assessment: Assessment, wanted: RecoveryMethod) -> Candidate:
+    return next(c for c in propose_candidates(RecoverySituation(assessment, ProbeResult(STORED))) if c.way is wanted)
 
 
-def plan(assessment: Assessment, wanted: Way | None = None) -> Plan:
+def plan(assessment: Assessment, wanted: RecoveryMethod | None = None) -> Plan:
     """Return the plan of what is recommended, or of the first of that way that is possible."""
-    situation = Situation(assessment, Answer(STORED))
-    chosen = next(c for c in propose(situation) if (c.way is wanted and c.is_possible if wanted else c.is_recommended))
-    return make_plan(situation, chosen, origin=STAMP)
+    situation = RecoverySituation(assessment, ProbeResult(STORED))
+    chosen = next(
+        c for c in propose_candidates(situation) if (c.way is wanted and c.is_possible if wanted else c.is_recommended)
+    )
+    return build_plan(situation, chosen, origin=STAMP)
 
 
-def serving(*looks: NodeLook, alarms: tuple[str, ...] = (), third: MemberVerdict | None = None) -> Assessment:
+def serving(*looks: NodeInspection, alarms: tuple[str, ...] = (), third: MemberVerdict | None = None) -> Assessment:
     """Return a cluster with a quorum, of three by default: the first one leads, and the last one has the alarms."""
     dead = seen(*looks or [node(number, FULL) for number in (1, 2, 3)])
     members = []
@@ -122,47 +133,67 @@ BOX: dict[str, Any] = {"mode": "container"}
 SURVIVOR_IN_A_BOX = seen(down(1, **BOX), node(2, **BOX))
 WHOLE = (node(1, FULL), node(2, FULL))
 FORCED = "cluster.etcd.extraArgs"
-OBSTACLES: dict[str, tuple[Assessment, Way, tuple[str, ...]]] = {
+OBSTACLES: dict[str, tuple[Assessment, RecoveryMethod, tuple[str, ...]]] = {
     "init would ignore the snapshot": (
         seen(node(1), node(2, machine_type="init")),
-        Way.RESTORE,
+        RecoveryMethod.RESTORE,
         ("10.0.0.2 has machine type init", "edit machineconfig --mode=staged"),
     ),
-    "a worker has no etcd": (seen(node(1), node(2, machine_type="worker")), Way.RESTORE, ("10.0.0.2 is a worker",)),
-    "data left anywhere could join": (seen(node(1), node(2), UNSEEN), Way.RESTORE, ("--lost 10.0.0.3",)),
-    "unless it is lost": (seen(node(1), node(2), UNSEEN, statements={"10.0.0.3": Statement.LOST}), Way.RESTORE, ()),
+    "a worker has no etcd": (
+        seen(node(1), node(2, machine_type="worker")),
+        RecoveryMethod.RESTORE,
+        ("10.0.0.2 is a worker",),
+    ),
+    "data left anywhere could join": (seen(node(1), node(2), UNSEEN), RecoveryMethod.RESTORE, ("--lost 10.0.0.3",)),
+    "unless it is lost": (
+        seen(node(1), node(2), UNSEEN, statements={"10.0.0.3": UserDeclaration.LOST}),
+        RecoveryMethod.RESTORE,
+        (),
+    ),
     "a boot would throw the others out": (
         seen(node(1, FULL, forced=True), node(2, FULL), node(3)),
-        Way.START,
+        RecoveryMethod.START,
         (FORCED,),
     ),
-    "of a new cluster too": (seen(node(1, forced=True), node(2), node(3)), Way.RESTORE, (FORCED,)),
-    "so one that serves is not left alone": (serving(*WHOLE, node(3, FULL, forced=True)), Way.NOTHING, (FORCED,)),
-    "a wipe frees the disk": (seen(down(1, free=LITTLE, size=20 << 30), node(2, free=LITTLE)), Way.REBUILD, ()),
+    "of a new cluster too": (seen(node(1, forced=True), node(2), node(3)), RecoveryMethod.RESTORE, (FORCED,)),
+    "so one that serves is not left alone": (
+        serving(*WHOLE, node(3, FULL, forced=True)),
+        RecoveryMethod.NOTHING,
+        (FORCED,),
+    ),
+    "a wipe frees the disk": (
+        seen(down(1, free=LITTLE, size=20 << 30), node(2, free=LITTLE)),
+        RecoveryMethod.REBUILD,
+        (),
+    ),
     "but for images": (
         seen(down(1, free=LITTLE, size=(2 << 30) + (64 << 20)), node(2, free=LITTLE)),
-        Way.REBUILD,
+        RecoveryMethod.REBUILD,
         ("10.0.0.1 (67 MB free", "10.0.0.2 (1.0 MB free"),
     ),
-    "/var takes the upload only": (seen(node(1, free=LITTLE, etcd_free=1 << 30)), Way.RESTORE, ()),
+    "/var takes the upload only": (seen(node(1, free=LITTLE, etcd_free=1 << 30)), RecoveryMethod.RESTORE, ()),
     "etcd's own partition the rest": (
         seen(node(1, free=1 << 30, etcd_free=LITTLE)),
-        Way.RESTORE,
+        RecoveryMethod.RESTORE,
         ("in /var/lib/etcd",),
     ),
-    "several addresses on 1.9.6": (seen(node(1, tag="v1.9.6", advertised=2)), Way.RESTORE, ("talos#11257",)),
-    "on 1.9.7": (seen(node(1, tag="v1.9.7", advertised=2)), Way.RESTORE, ()),
-    "on 1.10.4": (seen(node(1, tag="v1.10.4", advertised=2)), Way.RESTORE, ("talos#11257",)),
-    "on 1.10.5": (seen(node(1, tag="v1.10.5", advertised=2)), Way.RESTORE, ()),
-    "CORRUPT must not go with another": (serving(alarms=("CORRUPT", "NOSPACE")), Way.REPAIR, ("all alarms at once",)),
-    "there is no alarm": (serving(), Way.REPAIR, ("no active alarm",)),
-    "empty containers are restored": (seen(node(1, **BOX), node(2, **BOX)), Way.RESTORE, ()),
-    "and replaced": (serving(*WHOLE, node(3, **BOX)), Way.REPLACE, ()),
+    "several addresses on 1.9.6": (seen(node(1, tag="v1.9.6", advertised=2)), RecoveryMethod.RESTORE, ("talos#11257",)),
+    "on 1.9.7": (seen(node(1, tag="v1.9.7", advertised=2)), RecoveryMethod.RESTORE, ()),
+    "on 1.10.4": (seen(node(1, tag="v1.10.4", advertised=2)), RecoveryMethod.RESTORE, ("talos#11257",)),
+    "on 1.10.5": (seen(node(1, tag="v1.10.5", advertised=2)), RecoveryMethod.RESTORE, ()),
+    "CORRUPT must not go with another": (
+        serving(alarms=("CORRUPT", "NOSPACE")),
+        RecoveryMethod.REPAIR,
+        ("all alarms at once",),
+    ),
+    "there is no alarm": (serving(), RecoveryMethod.REPAIR, ("no active alarm",)),
+    "empty containers are restored": (seen(node(1, **BOX), node(2, **BOX)), RecoveryMethod.RESTORE, ()),
+    "and replaced": (serving(*WHOLE, node(3, **BOX)), RecoveryMethod.REPLACE, ()),
 }
 
 
 @rows("assessment, wanted, words", OBSTACLES)
-def test_what_stands_against_a_way(assessment: Assessment, wanted: Way, words: tuple[str, ...]) -> None:
+def test_what_stands_against_a_way(assessment: Assessment, wanted: RecoveryMethod, words: tuple[str, ...]) -> None:
     candidate = way(assessment, wanted)
 
     assert [each for each in words if each not in candidate.obstacle] == []
@@ -171,15 +202,21 @@ def test_what_stands_against_a_way(assessment: Assessment, wanted: Way, words: t
 
 
 BY_HAND = {
-    "rebuilt from": (SURVIVOR_IN_A_BOX, Way.REBUILD, "--disaster-copy"),
-    "restored": (SURVIVOR_IN_A_BOX, Way.RESTORE, "--disaster-copy"),
-    "replaced": (serving(*WHOLE, node(3, FULL, **BOX), third=MemberVerdict.DAMAGED), Way.REPLACE, REPLACE_CONTAINER),
-    "started": (seen(down(1, **BOX)), Way.START, "docker restart cp1"),
+    "rebuilt from": (SURVIVOR_IN_A_BOX, RecoveryMethod.REBUILD, "--disaster-copy"),
+    "restored": (SURVIVOR_IN_A_BOX, RecoveryMethod.RESTORE, "--disaster-copy"),
+    "replaced": (
+        serving(*WHOLE, node(3, FULL, **BOX), third=MemberVerdict.DAMAGED),
+        RecoveryMethod.REPLACE,
+        REPLACE_CONTAINER,
+    ),
+    "started": (seen(down(1, **BOX)), RecoveryMethod.START, "docker restart cp1"),
 }
 
 
 @rows("assessment, wanted, remedy", BY_HAND)
-def test_container_with_data_is_neither_wiped_nor_rebooted(assessment: Assessment, wanted: Way, remedy: str) -> None:
+def test_container_with_data_is_neither_wiped_nor_rebooted(
+    assessment: Assessment, wanted: RecoveryMethod, remedy: str
+) -> None:
     candidate = way(assessment, wanted)
 
     assert not candidate.is_possible
@@ -191,7 +228,7 @@ def test_all_wiped_is_restored_on_one_node_and_followed_on_the_others() -> None:
     """Nothing is left to copy or to wipe; the ids of the first member are computed with Talos' empty token."""
     made = plan(seen(node(1), node(2), node(3)))
 
-    assert made.way is Way.RESTORE
+    assert made.method is RecoveryMethod.RESTORE
     prepared = ["talos-preflight", "fetch-snapshot", "build-data", "talos-await-ready"]
     assert kinds(made) == [*prepared, "talos-bootstrap", "talos-await-members", *END]
     assert made.expected is not None
@@ -209,7 +246,7 @@ TARGETS = {
 
 
 @rows("looks, first", TARGETS)
-def test_cluster_begins_on_the_second_lowest_address(looks: tuple[NodeLook, ...], first: int) -> None:
+def test_cluster_begins_on_the_second_lowest_address(looks: tuple[NodeInspection, ...], first: int) -> None:
     """Nodes that join ask for their promotion from the lowest address on, and wait at each without an etcd."""
     assert [step.node for step in plan(seen(*looks)).steps if isinstance(step, TalosBootstrap)] == [f"10.0.0.{first}"]
 
@@ -223,7 +260,7 @@ def test_survivor_is_proven_and_copied_before_anything_is_wiped() -> None:
     made = plan(seen(down(1, etcd_free=1 << 40), node(2), node(3)))
 
     order = kinds(made)
-    assert made.way is Way.REBUILD
+    assert made.method is RecoveryMethod.REBUILD
     assert order.index("fetch-survivor") < order.index("talos-copy-data") < order.index("talos-wipe")
     [wipe] = [step for step in made.steps if isinstance(step, TalosWipe)]
     assert (wipe.node, wipe.labels, wipe.undo) == ("10.0.0.1", BOTH, "")
@@ -232,7 +269,7 @@ def test_survivor_is_proven_and_copied_before_anything_is_wiped() -> None:
 def test_survivor_that_wrote_last_before_the_snapshot_goes_behind_it() -> None:
     old = replace(FULL, written_at=MORNING - timedelta(days=2))
 
-    assert plan(seen(node(1, old, service_state="Failed"), node(2), node(3))).way is Way.RESTORE
+    assert plan(seen(node(1, old, service_state="Failed"), node(2), node(3))).method is RecoveryMethod.RESTORE
 
 
 def test_no_wipe_without_a_label() -> None:
@@ -245,24 +282,28 @@ def test_two_member_lists_stop_everything() -> None:
     """Perhaps two clusters: nothing is recommended, and nothing that wipes is possible."""
     assessment = seen(node(1, FULL, listed_ids=(1,)), node(2, FULL, listed_ids=(2,)))
 
-    ways = propose(Situation(assessment, Answer(STORED)))
+    ways = propose_candidates(RecoverySituation(assessment, ProbeResult(STORED)))
 
     assert not any(c.is_recommended for c in ways)
-    assert "there may be two clusters" in way(assessment, Way.NOTHING).obstacle
-    assert not any(c.is_possible for c in ways if c.way in (Way.START, Way.REPLACE, Way.REBUILD, Way.RESTORE))
+    assert "there may be two clusters" in way(assessment, RecoveryMethod.NOTHING).obstacle
+    assert not any(
+        c.is_possible
+        for c in ways
+        if c.way in (RecoveryMethod.START, RecoveryMethod.REPLACE, RecoveryMethod.REBUILD, RecoveryMethod.RESTORE)
+    )
 
 
 def test_nothing_is_recommended_while_a_node_that_is_down_would_throw_the_others_out() -> None:
     assessment = serving(*WHOLE, down(3, forced=True), third=MemberVerdict.DOWN)
 
-    assert FORCED in way(assessment, Way.START).obstacle
-    assert not any(c.is_recommended for c in propose(Situation(assessment, Answer(STORED))))
+    assert FORCED in way(assessment, RecoveryMethod.START).obstacle
+    assert not any(c.is_recommended for c in propose_candidates(RecoverySituation(assessment, ProbeResult(STORED))))
 
 
 def test_majority_with_its_data_is_rebooted_and_not_replaced() -> None:
     made = plan(seen(down(1), down(2), node(3)))
 
-    assert made.way is Way.START
+    assert made.method is RecoveryMethod.START
     assert kinds(made).count("talos-reboot") == 2
     assert "talos-wipe" not in kinds(made)
 
@@ -271,7 +312,11 @@ def test_missing_program_is_told_before_a_word_about_data_is_asked_for() -> None
     """A node that is merely off would be given up for a restore that cannot take place."""
     assessment = seen(node(1), node(2), UNSEEN)
 
-    [restore] = [c for c in propose(Situation(assessment, Answer(STORED), tools=())) if c.way is Way.RESTORE]
+    [restore] = [
+        c
+        for c in propose_candidates(RecoverySituation(assessment, ProbeResult(STORED), tools=()))
+        if c.way is RecoveryMethod.RESTORE
+    ]
 
     assert restore.obstacle.startswith("cannot find etcdutl for etcd 3.5")
     assert "--lost" not in restore.obstacle
@@ -279,7 +324,7 @@ def test_missing_program_is_told_before_a_word_about_data_is_asked_for() -> None
 
 
 def test_node_that_may_come_back_is_wiped_with_the_partitions_that_the_others_have() -> None:
-    made = plan(seen(node(1, etcd_free=1 << 40), UNSEEN, statements={"10.0.0.3": Statement.LOST}))
+    made = plan(seen(node(1, etcd_free=1 << 40), UNSEEN, statements={"10.0.0.3": UserDeclaration.LOST}))
 
     assert [told for told in made.afterwards if "--system-labels-to-wipe=EPHEMERAL,ETCD" in told]
 
@@ -288,7 +333,7 @@ def test_full_database_is_defragmented_followers_first_and_the_alarm_taken_back_
     """By itself: a cluster that refuses every write is not left alone."""
     made = plan(serving(alarms=("NOSPACE",)))
 
-    assert made.way is Way.REPAIR
+    assert made.method is RecoveryMethod.REPAIR
     assert kinds(made) == [*ROOM, *END]
     defragmented = [step.node for step in made.steps if isinstance(step, DefragmentMember)]
     assert defragmented == ["10.0.0.2", "10.0.0.3", "10.0.0.1"]
@@ -299,13 +344,16 @@ def test_alarms_are_ended_once_the_members_have_joined() -> None:
     two_down = seen(down(1), down(2), node(3))
     were_full = tuple(replace(m, cause=Cause.NO_SPACE) if m.has_data else m for m in two_down.members)
 
-    def afterwards(assessment: Assessment, wanted: Way | None = None) -> list[str]:
+    def afterwards(assessment: Assessment, wanted: RecoveryMethod | None = None) -> list[str]:
         made = kinds(plan(assessment, wanted))
         return made[made.index("talos-await-members") + 1 :]
 
     assert afterwards(replace(seen(down(1), node(2), node(3)), alarms=("NOSPACE",))) == [*ROOM, *END]
     assert afterwards(replace(two_down, members=were_full)) == [*ROOM[:3], "talos-disarm", *END]
-    assert afterwards(serving(alarms=("CORRUPT",), third=MemberVerdict.DAMAGED), Way.REPLACE) == ["talos-disarm", *END]
+    assert afterwards(serving(alarms=("CORRUPT",), third=MemberVerdict.DAMAGED), RecoveryMethod.REPLACE) == [
+        "talos-disarm",
+        *END,
+    ]
 
 
 def test_alarms_of_a_stopped_survivor_are_known_once_it_serves() -> None:
@@ -321,7 +369,7 @@ def test_alarms_of_a_stopped_survivor_are_known_once_it_serves() -> None:
 
 def test_lost_members_leave_the_list_before_another_joins() -> None:
     """etcd refuses every addition while a voter of its list is not connected."""
-    made = plan(serving(*WHOLE, node(3, FULL), node(4), node(5)), Way.REPLACE)
+    made = plan(serving(*WHOLE, node(3, FULL), node(4), node(5)), RecoveryMethod.REPLACE)
 
     removed = [step for step in made.steps if isinstance(step, RemoveMember)]
     assert sorted(step.member_id for step in removed) == ["4", "5"]

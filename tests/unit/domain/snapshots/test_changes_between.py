@@ -14,9 +14,9 @@ from etcd_dr.domain.snapshots.manifest import (
     StageFacts,
     TopologyMember,
 )
-from etcd_dr.domain.snapshots.regressions import changes_in
+from etcd_dr.domain.snapshots.regressions import find_regressions
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalogue import snapshot
+from fakes.catalog import snapshot
 from fakes.clock import MORNING
 from rows import rows
 
@@ -79,7 +79,7 @@ CHANGES = {
 def test_change_between_snapshots_is_told(facts: list[dict[str, Any]], code: str, said: str) -> None:
     snapshots = tuple(taken(number, **each) for number, each in enumerate(facts))
 
-    told = list(changes_in(snapshots))
+    told = list(find_regressions(snapshots))
 
     assert [each.code for each in told] == code.split()
     for each in told:

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.readiness.verdict import ReadinessFacts, Recoverable, judge_readiness
+from etcd_dr.domain.readiness.verdict import ReadinessFacts, ReadinessVerdict, evaluate_readiness
 from etcd_dr.domain.snapshots.companions import (
     CompanionFile,
     CompanionLimits,
@@ -20,11 +20,16 @@ from etcd_dr.domain.snapshots.companions import (
     parse_name,
     unpack,
 )
-from etcd_dr.domain.snapshots.key_files import closed_in, closed_secrets, is_key_file, names_in_use
+from etcd_dr.domain.snapshots.key_files import (
+    find_key_file_problem,
+    is_key_file,
+    key_files_in_use,
+    newest_key_file_problem,
+)
 from etcd_dr.domain.snapshots.manifest import KeyFileTrial
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import SnapshotDamaged
-from fakes.catalogue import catalogue_of, moment, snapshot
+from fakes.catalog import catalog_of, moment, snapshot
 from fakes.shorthand import changed, companions
 from rows import rows
 
@@ -152,7 +157,7 @@ KEY_FILES = {
 @rows("trials, wrong", KEY_FILES)
 def test_key_file_of_each_node_is_judged(trials: list[KeyFileTrial], wrong: object) -> None:
     """The one that the API server is started with, where that is known; else one that opens everything is enough."""
-    closed = closed_secrets(trials)
+    closed = find_key_file_problem(trials)
 
     assert (closed and (closed.files, closed.is_everywhere)) == wrong
 
@@ -166,21 +171,21 @@ def test_older_snapshot_with_the_right_file_is_named() -> None:
     older = with_key_file(snapshot("2026-08-20 02:00"), opened=5)
     newest = with_key_file(snapshot("2026-08-20 03:00"), opened=0)
 
-    closed = closed_in(catalogue_of(older, newest))
+    closed = newest_key_file_problem(catalog_of(older, newest))
 
     assert closed is not None
     assert f"etcd-dr snapshot pin {older.id}" in closed.next_step
-    assert closed_in(catalogue_of(older)) is None
+    assert newest_key_file_problem(catalog_of(older)) is None
 
 
 def test_readiness_has_a_reservation() -> None:
     """The database comes back, and its Secrets do not."""
     now = moment("2026-08-20 03:30")
-    catalogue = catalogue_of(with_key_file(snapshot("2026-08-20 03:00"), opened=0))
+    catalog = catalog_of(with_key_file(snapshot("2026-08-20 03:00"), opened=0))
 
-    readiness = judge_readiness(ReadinessFacts(cluster="prod", now=now, catalogue=catalogue, read_at=now))
+    readiness = evaluate_readiness(ReadinessFacts(cluster="prod", now=now, catalog=catalog, read_at=now))
 
-    assert readiness.answer is Recoverable.YES_BUT
+    assert readiness.verdict is ReadinessVerdict.YES_BUT
     assert "secrets.closed" in [reason.code for reason in readiness.reasons]
 
 
@@ -204,13 +209,13 @@ def test_manifest_of_the_api_server_names_the_file_in_use_on_its_own_node() -> N
     pod = b"    - --encryption-provider-config-automatic-reload=true\n    - --encryption-provider-config=/etc/enc/a.yaml\n"
     manifest = CompanionFile("cp2/etc/kubernetes/manifests/kube-apiserver.yaml", 0o600, pod)
 
-    assert names_in_use([manifest]) == {"cp2/etc/enc/a.yaml"}
+    assert key_files_in_use([manifest]) == {"cp2/etc/enc/a.yaml"}
 
 
 def test_key_file_result_in_the_wording_of_an_earlier_release_is_still_reported() -> None:
     stored = KeyFileTrial(name=CP1, tried=6, opened=5, problem="has no key aescbc key1", is_in_use=True)
 
-    closed = closed_secrets([stored])
+    closed = find_key_file_problem([stored])
 
     assert closed is not None
     assert closed.files == (CP1,)

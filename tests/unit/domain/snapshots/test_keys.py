@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from etcd_dr.domain.snapshots.keys import KeysAtHand, derive_recipients, needed_keys
+from etcd_dr.domain.snapshots.keys import AvailableKeys, derive_recipients, needed_keys
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.domain.snapshots.snapshot import DataPresence, Snapshot
-from fakes.catalogue import snapshot
+from fakes.catalog import snapshot
 from fakes.shorthand import changed, companions
 from rows import rows
 
@@ -25,12 +25,12 @@ def kept(words: str) -> tuple[Snapshot, ...]:
     return tuple(snapshot(f"2026-08-20 {hour:02}:00", stages=each) for hour, each in enumerate(stages))
 
 
-def at_hand(*recipients: str, untold: tuple[str, ...] = ()) -> KeysAtHand:
-    return KeysAtHand(frozenset(recipients), untold)
+def at_hand(*recipients: str, untold: tuple[str, ...] = ()) -> AvailableKeys:
+    return AvailableKeys(frozenset(recipients), untold)
 
 
-def next_to(*recipients: str) -> KeysAtHand:
-    return KeysAtHand(next_recipients=frozenset(recipients))
+def next_to(*recipients: str) -> AvailableKeys:
+    return AvailableKeys(next_recipients=frozenset(recipients))
 
 
 NEEDED = {
@@ -50,11 +50,13 @@ NEEDED = {
 
 
 @rows("store, keys, expected", NEEDED)
-def test_keys_that_are_needed(store: str, keys: KeysAtHand, expected: list[tuple[str, int, bool | None, str]]) -> None:
+def test_keys_that_are_needed(
+    store: str, keys: AvailableKeys, expected: list[tuple[str, int, bool | None, str]]
+) -> None:
     found = needed_keys(kept(store), keys)
 
     for needed, (recipient, count, is_at_hand, words) in zip(found, expected, strict=True):
-        assert (needed.recipients, needed.snapshot_count, needed.is_at_hand) == ((recipient,), count, is_at_hand)
+        assert (needed.recipients, needed.snapshot_count, needed.is_available) == ((recipient,), count, is_at_hand)
         assert (needed.total, words in needed.summary) == (len(store.split()), True)
 
 

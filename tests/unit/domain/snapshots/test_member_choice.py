@@ -70,7 +70,7 @@ def test_who_serves(members: list[ObservedMember], serving: str, reason: str) ->
     choice = choose_member(tuple(members), quorum_revision=100, cluster_ids=frozenset({CLUSTER}))
 
     assert names(choice) == serving
-    assert not reason or [reason in refused.reason for refused in choice.refused] == [True]
+    assert not reason or [reason in refused.reason for refused in choice.rejected] == [True]
 
 
 def test_without_quorum_the_most_advanced_serves() -> None:
@@ -87,7 +87,7 @@ def test_without_quorum_the_most_advanced_serves() -> None:
 
 def test_named_member_that_lags_is_taken_with_a_warning_and_a_dead_one_is_not() -> None:
     lagging, dead = (
-        choose_member((M1, each), quorum_revision=100, named_endpoint=M2.endpoint)
+        choose_member((M1, each), quorum_revision=100, requested_endpoint=M2.endpoint)
         for each in (member(2, revision=50), DEAD)
     )
 

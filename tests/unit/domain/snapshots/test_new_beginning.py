@@ -7,16 +7,16 @@ from datetime import timedelta
 
 import pytest
 
-from etcd_dr.domain.cluster_content import ClusterContent
+from etcd_dr.domain.cluster_fingerprint import ClusterFingerprint
 from etcd_dr.domain.nodes.expectations import Expectations
-from etcd_dr.domain.retention.policy import ReasonCode, RetentionPolicy, decide_retention
-from etcd_dr.domain.snapshots.new_beginning import lacks_its_data
-from etcd_dr.domain.snapshots.pin import KeyFall, Pin
-from etcd_dr.domain.snapshots.regressions import changes_in
+from etcd_dr.domain.retention.policy import RetentionPolicy, RetentionReasonCode, decide_retention
+from etcd_dr.domain.snapshots.cluster_reset import is_from_reset_cluster
+from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
+from etcd_dr.domain.snapshots.regressions import find_regressions
 from etcd_dr.domain.snapshots.selection import AtTime, ById, Latest, select
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import hint_commands
-from fakes.catalogue import catalogue_of, moment, snapshot
+from fakes.catalog import catalog_of, moment, snapshot
 from fakes.shorthand import changed
 
 LOST_AT = moment("2026-08-20 12:00")
@@ -47,28 +47,28 @@ LAST = before(1)
 def test_last_one_with_the_data_is_the_newest_good_one(cluster_id: str) -> None:
     """However many of the empty cluster are saved. Who names one of those gets it, and hears of the other."""
     empty = [after(hours, revision=20 + hours, entries=30 + hours, cluster_id=cluster_id) for hours in range(1, 9)]
-    catalogue = catalogue_of(before(2), LAST, *empty)
+    catalog = catalog_of(before(2), LAST, *empty)
 
-    chosen = select(catalogue, Latest(verified=True))
+    chosen = select(catalog, Latest(verified=True))
 
-    assert (catalogue.newest_proven, chosen.snapshot) == (LAST, LAST)
+    assert (catalog.newest_verified, chosen.snapshot) == (LAST, LAST)
     assert f"etcd-dr snapshot pin {empty[0].id}" in chosen.note
     for named in (ById(str(empty[-1].id).lower()), AtTime(empty[-1].taken_at), Latest()):
-        assert select(catalogue, named).snapshot is empty[-1]
+        assert select(catalog, named).snapshot is empty[-1]
 
 
 def test_new_kubernetes_is_known_by_its_kube_system() -> None:
     """It begins with hundreds of keys: in a small cluster these are most of all that there ever were."""
 
     def of_kubernetes(one: Snapshot, uid: str) -> Snapshot:
-        content = ClusterContent.of([uid], {}, cluster="prod")
+        content = ClusterFingerprint.of([uid], {}, cluster="prod")
         return changed(one, expects=Expectations(content=content))
 
     last, begun = of_kubernetes(before(1, keys=300), "old"), after(1, keys=280)
 
-    assert catalogue_of(last, of_kubernetes(begun, "new")).newest_proven is last
+    assert catalog_of(last, of_kubernetes(begun, "new")).newest_verified is last
     same = of_kubernetes(begun, "old")
-    assert catalogue_of(last, same).newest_proven is same
+    assert catalog_of(last, same).newest_verified is same
 
 
 @pytest.mark.parametrize(
@@ -84,16 +84,16 @@ def test_new_kubernetes_is_known_by_its_kube_system() -> None:
 )
 def test_what_is_no_loss_of_all_data_changes_nothing(later: Snapshot) -> None:
     """A recovery gives a history with its keys, an older state is gone back to on purpose, and the tripwire tells of deletions."""
-    assert catalogue_of(before(2), LAST, later).newest_proven is later
+    assert catalog_of(before(2), LAST, later).newest_verified is later
 
 
 def test_new_cluster_counts_once_something_shows_that_it_does() -> None:
     """It was recovered, has grown again, a person stands up for it, or it went on for a month. The tripwire's pin is nobody's word."""
     empty, month = after(1), 30 * 24
-    fall = KeyFall(keys_before=15, before_at=LOST_AT, keys_after=2, at=LOST_AT)
+    fall = KeyCountDrop(keys_before=15, before_at=LOST_AT, keys_after=2, at=LOST_AT)
 
     def newest(latest: Snapshot) -> Snapshot | None:
-        return catalogue_of(LAST, empty, latest).newest_proven
+        return catalog_of(LAST, empty, latest).newest_verified
 
     def pinned(one: Snapshot, **fields: object) -> Snapshot:
         return replace(one, pin=Pin(at=LOST_AT, by="somebody", **fields))
@@ -112,11 +112,11 @@ def test_row_of_empty_ones_removes_none_that_has_the_data() -> None:
     empty = [after(hours) for hours in range(1, 200)]
     policy = RetentionPolicy(keep_last=2, keep_within=2 * HOUR)
 
-    plan = decide_retention(catalogue_of(*held, *empty), policy, now=LOST_AT + 300 * HOUR)
+    plan = decide_retention(catalog_of(*held, *empty), policy, now=LOST_AT + 300 * HOUR)
 
     assert [each.snapshot for each in plan.kept] == [*held[::-1], empty[0], *empty[-3:]]
-    assert ReasonCode.NEW_BEGINNING in {reason.code for each in plan.kept for reason in each.reasons}
-    again = decide_retention(catalogue_of(*(each.snapshot for each in plan.kept)), policy, now=LOST_AT + 300 * HOUR)
+    assert RetentionReasonCode.CLUSTER_RESET in {reason.code for each in plan.kept for reason in each.reasons}
+    again = decide_retention(catalog_of(*(each.snapshot for each in plan.kept)), policy, now=LOST_AT + 300 * HOUR)
     assert not again.removed
 
 
@@ -125,11 +125,11 @@ def test_last_one_before_and_first_one_after_stay_once_the_new_cluster_counts(po
     """By them it is known since when; without the second one the first would be the newest good one again."""
     days = [after(24 * day, cluster_id=NEW_ID) for day in range(1, 90)]
 
-    plan = decide_retention(catalogue_of(before(30), LAST, *days), policy, now=days[-1].taken_at)
-    left = catalogue_of(*(each.snapshot for each in plan.kept))
+    plan = decide_retention(catalog_of(before(30), LAST, *days), policy, now=days[-1].taken_at)
+    left = catalog_of(*(each.snapshot for each in plan.kept))
 
     assert [each.snapshot for each in plan.kept][:2] == [LAST, days[0]]
-    assert left.newest_proven is days[-1]
+    assert left.newest_verified is days[-1]
 
 
 @pytest.mark.parametrize(
@@ -148,13 +148,15 @@ def test_data_at_hand_is_compared_with_the_newest_good_snapshot(
     cluster_id: str, revision: int, entries: int, *, lacks: bool
 ) -> None:
     """At once: nothing of the new cluster has to be saved first."""
-    assert lacks_its_data(LAST, None, cluster_id=int(cluster_id, 16), revision=revision, entries=entries) is lacks
+    assert (
+        is_from_reset_cluster(LAST, None, cluster_id=int(cluster_id, 16), revision=revision, entries=entries) is lacks
+    )
 
 
 def test_finding_leads_with_the_data_loss() -> None:
     first = after(1)
 
-    [finding] = changes_in([LAST, first])
+    [finding] = find_regressions([LAST, first])
 
     assert finding.summary.startswith("the cluster has lost its data and ")
     assert hint_commands(finding.next_step) == [

@@ -16,21 +16,21 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from etcd_dr.domain.changes.change_log import ChangeLog, Segment, SegmentName
-from etcd_dr.domain.changes.retention import KeptLog
-from etcd_dr.domain.clock_skew import MOST_SKEW
+from etcd_dr.domain.changes.retention import RetainedLog
+from etcd_dr.domain.clock_skew import MAX_CLOCK_SKEW
 from etcd_dr.domain.layout import SnapshotId
 from etcd_dr.domain.retention.policy import (
     RetentionDecision,
     RetentionPlan,
     RetentionPolicy,
     decide_retention,
-    expected_stay,
+    forecast_retention,
 )
 from etcd_dr.domain.signatures import UNSIGNED
-from etcd_dr.domain.snapshots.catalogue import Catalogue, UnreadableEntry
-from etcd_dr.domain.snapshots.proof import ProofLevel
+from etcd_dr.domain.snapshots.catalog import Catalog, UnreadableEntry
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from fakes.catalogue import catalogue_of, moment, snapshot, with_proof
+from etcd_dr.domain.snapshots.verification import VerificationLevel
+from fakes.catalog import catalog_of, moment, snapshot, with_proof
 from fakes.shorthand import at, changed, companions, written
 from rows import rows
 
@@ -75,7 +75,7 @@ SAFETY = {
     "a pinned one stays": ("last=1", "2020-01-01,pinned>pinned -20T10..20T11 20T12"),
     "those of another cluster neither go nor count": ("last=2", "-16 17 18 19..20,cluster=staging>other_cluster"),
     "one from the future protects nothing and stays": ("last=2", "-18 19 20>newest_proven+last 2036-01-01>future"),
-    "a lead of minutes is no future": ("last=1", f"{NOW + MOST_SKEW:%dT%H:%M}>newest_proven+last"),
+    "a lead of minutes is no future": ("last=1", f"{NOW + MAX_CLOCK_SKEW:%dT%H:%M}>newest_proven+last"),
     "a clock that fell back here removes nothing": ("last=1 now=1970-01-01", "01..20>future"),
     "a clock far ahead here changes nothing": ("daily=3 within=10 now=2040-08-20", "-01..09 10..20"),
     "a higher revision is believed, not its old time": ("last=1", "01,revision=9>clock_behind 20,revision=8"),
@@ -85,13 +85,13 @@ SAFETY = {
 }
 
 
-def decided(policy: str, catalogue: Catalogue) -> RetentionPlan:
+def decided(policy: str, catalog: Catalog) -> RetentionPlan:
     """Decide by a policy as rows say it: counts without `keep_`, `within` in days, and `zone` and `now`."""
     said = dict(word.split("=") for word in policy.split())
     now, rules = at(said.pop("now", "20T12")), {"time_zone": ZoneInfo(said.pop("zone", "UTC"))}
     for name, count in said.items():
         rules[name if name.startswith("min_") else f"keep_{name}"] = int(count) * (DAY if name == "within" else 1)
-    return decide_retention(catalogue, RetentionPolicy(**rules), now=now)
+    return decide_retention(catalog, RetentionPolicy(**rules), now=now)
 
 
 def ids(decided: Iterable[RetentionDecision | Snapshot]) -> list[SnapshotId]:
@@ -103,7 +103,7 @@ def test_what_stays_and_why(policy: str, store: str) -> None:
     words = [word.partition(">") for word in store.split()]
     said = [(one, word[0] != "-", why) for word, _, why in words for one in written(word.removeprefix("-"))]
 
-    plan = decided(policy, catalogue_of(*(one for one, _, _ in said)))
+    plan = decided(policy, catalog_of(*(one for one, _, _ in said)))
 
     assert [(each.id, each.is_kept) for each in plan.decisions] == [(one.id, stays) for one, stays, _ in said]
     for decision, (_, _, why) in zip(plan.decisions, said, strict=True):
@@ -113,7 +113,7 @@ def test_what_stays_and_why(policy: str, store: str) -> None:
 def test_reasons_say_who_pinned_what_does_not_count_and_what_shows_a_date_wrong() -> None:
     store = written("01,pinned,revision=1 18,damaged,revision=2 19,revision=9 20,revision=3,file_dated")
 
-    pinned, damaged, newest, copy = decided("daily=2", catalogue_of(*store)).decisions
+    pinned, damaged, newest, copy = decided("daily=2", catalog_of(*store)).decisions
 
     assert str(pinned.reasons[0]) == "pinned by somebody: before an upgrade"
     assert "not counted" in str(damaged.reasons[0])
@@ -123,7 +123,7 @@ def test_reasons_say_who_pinned_what_does_not_count_and_what_shows_a_date_wrong(
 def test_unreadable_entries_are_reported_and_never_decided_about() -> None:
     entry = UnreadableEntry("20260101T000000Z-000000000000", "manifest.invalid", "does not parse")
 
-    plan = decided("last=1", replace(catalogue_of(*written("18..20")), unreadable=(entry,)))
+    plan = decided("last=1", replace(catalog_of(*written("18..20")), unreadable=(entry,)))
 
     assert (plan.unreadable, len(plan.decisions)) == ((entry,), 3)
 
@@ -131,18 +131,18 @@ def test_unreadable_entries_are_reported_and_never_decided_about() -> None:
 def test_freed_bytes_count_data_and_companions() -> None:
     old = changed(snapshot(at("19"), stored=b"x" * 100), companions=companions(size_bytes=40))
 
-    assert decided("last=1", catalogue_of(old, snapshot(NOW, stored=b"x" * 7))).freed_bytes == 140
+    assert decided("last=1", catalog_of(old, snapshot(NOW, stored=b"x" * 7))).freed_bytes == 140
 
 
 def unsigned(*found: Snapshot) -> tuple[Snapshot, ...]:
-    return tuple(replace(each, vouching=UNSIGNED) for each in catalogue_of(*found).snapshots)
+    return tuple(replace(each, signature=UNSIGNED) for each in catalog_of(*found).snapshots)
 
 
 def test_snapshots_from_before_signing_grow_old_as_before() -> None:
     """They are counted together with those that are signed, and go when these have taken their place."""
     before = unsigned(*written("13..17"))
 
-    plan = decided("daily=5", replace(catalogue_of(*written("18..20")), unsigned=before))
+    plan = decided("daily=5", replace(catalog_of(*written("18..20")), unsigned=before))
 
     assert ids(plan.removed) == ids(before[:3])
 
@@ -154,16 +154,16 @@ def test_nothing_unsigned_stays_for_ever_by_its_own_word(claim: str) -> None:
     arrived = (replace(strange, clock_lead=strange.manifest.taken_at - at("2025-01-01")),)
 
     for newest, removed in (("2025-12-01", []), ("20", [strange.id])):
-        assert ids(decided("daily=1", replace(catalogue_of(*written(newest)), unsigned=arrived)).removed) == removed
+        assert ids(decided("daily=1", replace(catalog_of(*written(newest)), unsigned=arrived)).removed) == removed
 
 
 states = st.sampled_from(["proven", "proven", "proven", "unproven", "damaged", "diverged", "inconclusive"])
 
 
 @st.composite
-def catalogues(draw: st.DrawFn) -> Catalogue:
+def catalogs(draw: st.DrawFn) -> Catalog:
     minutes = draw(st.lists(st.integers(-60 * 24 * 3, 60 * 24 * 800), max_size=25, unique=True))
-    return catalogue_of(
+    return catalog_of(
         *(
             snapshot(
                 NOW - timedelta(minutes=minute),
@@ -186,91 +186,91 @@ policies = st.builds(
     keep_weekly=counts,
     keep_monthly=counts,
     keep_yearly=counts,
-    keep_within=st.none() | st.timedeltas(timedelta(0), timedelta(days=400)),
+    keep_within=st.empty() | st.timedeltas(timedelta(0), timedelta(days=400)),
     min_restore_points=counts,
     time_zone=st.sampled_from([UTC, ZoneInfo("Europe/Berlin"), ZoneInfo("Asia/Kathmandu"), ZoneInfo("Pacific/Apia")]),
 )
 
 
 @settings(max_examples=2 * settings.default.max_examples)
-@given(catalogues(), policies)
-def test_whatever_the_policy_what_a_recovery_needs_stays(catalogue: Catalogue, policy: RetentionPolicy) -> None:
+@given(catalogs(), policies)
+def test_whatever_the_policy_what_a_recovery_needs_stays(catalog: Catalog, policy: RetentionPolicy) -> None:
     """So do pinned and foreign ones; each is decided once, with a reason, and a second prune removes nothing."""
-    plan = decide_retention(catalogue, policy, now=NOW)
+    plan = decide_retention(catalog, policy, now=NOW)
 
-    ours = [s for s in catalogue.snapshots if s.manifest.cluster == "prod"]
-    proven = [s for s in ours if s.is_proven and s.taken_at <= NOW + MOST_SKEW]
+    ours = [s for s in catalog.snapshots if s.manifest.cluster == "prod"]
+    proven = [s for s in ours if s.is_verified and s.taken_at <= NOW + MAX_CLOCK_SKEW]
     assert set(ids(proven[-max(1, policy.min_restore_points) :])) <= set(ids(plan.kept))
     assert all(d.snapshot.pin is None and d.snapshot in ours for d in plan.removed)
-    assert ids(plan.decisions) == ids(catalogue.snapshots)
+    assert ids(plan.decisions) == ids(catalog.snapshots)
     assert all(decision.reasons for decision in plan.decisions)
-    assert not decide_retention(catalogue_of(*(d.snapshot for d in plan.kept)), policy, now=NOW).removed
+    assert not decide_retention(catalog_of(*(d.snapshot for d in plan.kept)), policy, now=NOW).removed
 
 
-@given(catalogues(), policies, policies)
+@given(catalogs(), policies, policies)
 def test_a_larger_policy_never_removes_more(
-    catalogue: Catalogue, policy: RetentionPolicy, addition: RetentionPolicy
+    catalog: Catalog, policy: RetentionPolicy, addition: RetentionPolicy
 ) -> None:
     names = [each.name for each in fields(policy) if isinstance(getattr(policy, each.name), int)]
     within = max(filter(None, (policy.keep_within, addition.keep_within)), default=policy.keep_within)
     larger = replace(policy, keep_within=within, **{n: getattr(policy, n) + getattr(addition, n) for n in names})
 
-    before = decide_retention(catalogue, policy, now=NOW)
-    after = decide_retention(catalogue, larger, now=NOW)
+    before = decide_retention(catalog, policy, now=NOW)
+    after = decide_retention(catalog, larger, now=NOW)
 
     assert policy.is_empty or {d.id for d in before.kept} <= {d.id for d in after.kept}
 
 
-@given(catalogues(), policies, st.integers(0, 24))
-def test_a_pin_never_costs_another_snapshot(catalogue: Catalogue, policy: RetentionPolicy, place: int) -> None:
-    if place >= len(catalogue.snapshots):
+@given(catalogs(), policies, st.integers(0, 24))
+def test_a_pin_never_costs_another_snapshot(catalog: Catalog, policy: RetentionPolicy, place: int) -> None:
+    if place >= len(catalog.snapshots):
         return
     pin = snapshot(NOW, pinned=True).pin
-    pinned = [replace(s, pin=pin) if n == place else s for n, s in enumerate(catalogue.snapshots)]
+    pinned = [replace(s, pin=pin) if n == place else s for n, s in enumerate(catalog.snapshots)]
 
-    before = decide_retention(catalogue, policy, now=NOW)
-    after = decide_retention(catalogue_of(*pinned), policy, now=NOW)
+    before = decide_retention(catalog, policy, now=NOW)
+    after = decide_retention(catalog_of(*pinned), policy, now=NOW)
 
     assert {d.id for d in before.kept} | {pinned[place].id} == {d.id for d in after.kept}
 
 
-@given(catalogues(), policies, st.datetimes(timezones=st.just(UTC), min_value=NOW.replace(tzinfo=None)))
+@given(catalogs(), policies, st.datetimes(timezones=st.just(UTC), min_value=NOW.replace(tzinfo=None)))
 def test_a_clock_ahead_removes_at_most_what_lay_in_the_future(
-    catalogue: Catalogue, policy: RetentionPolicy, later: datetime
+    catalog: Catalog, policy: RetentionPolicy, later: datetime
 ) -> None:
     """Without snapshots of the future, the present time changes nothing."""
-    past = catalogue_of(*(s for s in catalogue.snapshots if s.taken_at <= NOW))
+    past = catalog_of(*(s for s in catalog.snapshots if s.taken_at <= NOW))
 
     assert ids(decide_retention(past, policy, now=later).kept) == ids(decide_retention(past, policy, now=NOW).kept)
 
 
-@given(catalogues(), catalogues(), policies)
+@given(catalogs(), catalogs(), policies)
 def test_what_nobody_vouches_for_removes_nothing_that_is_signed(
-    catalogue: Catalogue, strange: Catalogue, policy: RetentionPolicy
+    catalog: Catalog, strange: Catalog, policy: RetentionPolicy
 ) -> None:
     """Whoever can write to the store can put any number of snapshots beside ours, of any time."""
-    known = {each.id for each in catalogue.snapshots}
+    known = {each.id for each in catalog.snapshots}
     others = unsigned(*(each for each in strange.snapshots if each.id not in known))
 
-    alone = decide_retention(catalogue, policy, now=NOW)
-    beside = decide_retention(replace(catalogue, unsigned=others), policy, now=NOW)
+    alone = decide_retention(catalog, policy, now=NOW)
+    beside = decide_retention(replace(catalog, unsigned=others), policy, now=NOW)
 
     assert tuple(each for each in beside.decisions if each.id in known) == alone.decisions
     assert len(beside.decisions) == len(known) + len(others)
 
 
-MONTH = catalogue_of(*(snapshot(NOW - number * DAY) for number in range(30)))
+MONTH = catalog_of(*(snapshot(NOW - number * DAY) for number in range(30)))
 OLD = tuple(str(each.id) for each in MONTH.snapshots[:20])
 
 
 def lived(policy: RetentionPolicy) -> int:
     """Take a snapshot and prune on every day, until none of the old ones is left; return the number of days."""
-    catalogue, days = MONTH, 0
-    while any(str(each.id) in OLD for each in catalogue.snapshots):
+    catalog, days = MONTH, 0
+    while any(str(each.id) in OLD for each in catalog.snapshots):
         days += 1
         now = NOW + days * DAY
-        grown = Catalogue("prod", (*catalogue.snapshots, snapshot(now)))
-        catalogue = Catalogue("prod", tuple(each.snapshot for each in decide_retention(grown, policy, now=now).kept))
+        grown = Catalog("prod", (*catalog.snapshots, snapshot(now)))
+        catalog = Catalog("prod", tuple(each.snapshot for each in decide_retention(grown, policy, now=now).kept))
     return days
 
 
@@ -287,7 +287,7 @@ def lived(policy: RetentionPolicy) -> int:
     ids=["last", "daily", "weekly", "monthly", "within", "hourly"],
 )
 def test_day_is_that_on_which_retention_removes_the_last(policy: RetentionPolicy) -> None:
-    stay = expected_stay(MONTH, OLD, policy, now=NOW, interval=DAY)
+    stay = forecast_retention(MONTH, OLD, policy, now=NOW, interval=DAY)
 
     assert abs((stay.until - NOW).days - lived(policy)) <= 1
 
@@ -295,31 +295,31 @@ def test_day_is_that_on_which_retention_removes_the_last(policy: RetentionPolicy
 def test_what_stays_for_good_has_its_reason() -> None:
     """A pin, no policy, or the last drill: the key is needed until somebody does something about it."""
     first, *others = MONTH.snapshots
-    drilled = replace(MONTH, snapshots=(with_proof(first, ProofLevel.RESTORABLE, at=NOW), *others))
+    drilled = replace(MONTH, snapshots=(with_proof(first, VerificationLevel.RESTORABLE, at=NOW), *others))
 
-    for catalogue, policy, why in (
+    for catalog, policy, why in (
         (drilled, RetentionPolicy(keep_last=1), "the latest successful drill"),
         (MONTH, RetentionPolicy(), "no retention policy is configured"),
     ):
-        stay = expected_stay(catalogue, OLD, policy, now=NOW, interval=DAY)
+        stay = forecast_retention(catalog, OLD, policy, now=NOW, interval=DAY)
         assert stay.until is None
-        assert why in stay.why
+        assert why in stay.reason
 
 
 def test_without_a_schedule_nothing_is_foretold() -> None:
     """Nor where nothing is proven."""
     policy = RetentionPolicy(keep_last=1)
 
-    assert expected_stay(MONTH, OLD, policy, now=NOW, interval=None) is None
-    assert expected_stay(catalogue_of(), (), policy, now=NOW, interval=DAY) is None
+    assert forecast_retention(MONTH, OLD, policy, now=NOW, interval=None) is None
+    assert forecast_retention(catalog_of(), (), policy, now=NOW, interval=DAY) is None
 
 
 def test_a_snapshot_that_the_log_needs_stays_for_as_long_as_the_log() -> None:
     """Retention of snapshots alone would remove it tomorrow."""
     base, second = MONTH.snapshots[-1], int(NOW.timestamp())
     name = SegmentName(second + 1, second + 3600, NOW, NOW + HOUR)
-    log, policy = KeptLog(ChangeLog.of([Segment(base.id, name, 1000)]), 7 * DAY), RetentionPolicy(keep_last=1)
+    log, policy = RetainedLog(ChangeLog.of([Segment(base.id, name, 1000)]), 7 * DAY), RetentionPolicy(keep_last=1)
 
     for changes, days in ((None, 1), (log, 8)):
-        stay = expected_stay(MONTH, [str(base.id)], policy, now=NOW, interval=DAY, changes=changes)
+        stay = forecast_retention(MONTH, [str(base.id)], policy, now=NOW, interval=DAY, changes=changes)
         assert (stay.until - NOW).days == days

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from etcd_dr.domain.snapshots.schedule import CronSchedule, next_run, retry_delay
-from etcd_dr.operator.scheduler import CronSlotTrigger, SteadyTrigger
-from fakes.catalogue import moment
+from etcd_dr.operator.scheduler import CronSlotTrigger, StaggeredTrigger
+from fakes.catalog import moment
 from rows import rows
 
 MINUTE = timedelta(minutes=1)
@@ -25,7 +25,7 @@ def schedule(fields: str, zone: str = "UTC", jitter: int = 0, name: str = "prod"
     return CronSchedule(fields=fields, time_zone=zone, name=name, jitter=jitter * MINUTE)
 
 
-def fire_times(trigger: CronSlotTrigger | SteadyTrigger, start: datetime, count: int) -> list[datetime]:
+def fire_times(trigger: CronSlotTrigger | StaggeredTrigger, start: datetime, count: int) -> list[datetime]:
     fired: list[datetime] = []
     for _ in range(count):
         fired.append(trigger.get_next_fire_time(fired[-1] if fired else None, fired[-1] if fired else start))
@@ -143,7 +143,7 @@ def test_rounds_of_many_clusters_are_spread_over_the_period() -> None:
     """Fifty clusters are looked at evenly, not at one instant; no tenth of the period has more than a fifth of them."""
     start, period = datetime(2026, 11, 18, tzinfo=UTC), timedelta(seconds=30)
 
-    first = [SteadyTrigger(period, name=f"c{n}/health").get_next_fire_time(None, start) for n in range(50)]
+    first = [StaggeredTrigger(period, name=f"c{n}/health").get_next_fire_time(None, start) for n in range(50)]
 
     tenths = [int((moment - start) / period * 10) for moment in first]
     assert all(start < moment <= start + period for moment in first)
@@ -152,7 +152,7 @@ def test_rounds_of_many_clusters_are_spread_over_the_period() -> None:
 
 def test_round_comes_once_in_each_period_also_after_a_first_look_out_of_turn() -> None:
     """And at the same place after a restart."""
-    trigger = SteadyTrigger(timedelta(seconds=30), name="prod/health")
+    trigger = StaggeredTrigger(timedelta(seconds=30), name="prod/health")
     start = datetime(2026, 11, 18, 3, 0, 7, 123456, tzinfo=UTC)
 
     fired = fire_times(trigger, start, 50)
@@ -164,7 +164,7 @@ def test_round_comes_once_in_each_period_also_after_a_first_look_out_of_turn() -
 
 def test_nothing_that_was_missed_is_worked_off() -> None:
     """A clock that jumps from 1970 to now would make APScheduler list every round of half a century."""
-    steady = SteadyTrigger(timedelta(seconds=30), name="prod/health")
+    steady = StaggeredTrigger(timedelta(seconds=30), name="prod/health")
     cron = CronSlotTrigger(CronSchedule("0 * * * *", "UTC", "prod"))
     long_ago, now = datetime(1970, 1, 2, tzinfo=UTC), datetime(2026, 11, 18, 3, 5, tzinfo=UTC)
 

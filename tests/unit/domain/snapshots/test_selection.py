@@ -15,16 +15,16 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.snapshots.catalogue import UncommittedEntry, UnreadableEntry
+from etcd_dr.domain.snapshots.catalog import UncommittedEntry, UnreadableEntry
 from etcd_dr.domain.snapshots.selection import (
     AtRevision,
     AtTime,
     Latest,
     Selector,
-    parse_moment,
     parse_selector,
+    parse_time_selector,
     select,
-    trust_named,
+    trust_snapshots,
 )
 from etcd_dr.errors import (
     EtcdDrError,
@@ -37,7 +37,7 @@ from etcd_dr.errors import (
     StoreError,
     UsageError,
 )
-from fakes.catalogue import catalogue_of, moment, signed, snapshot, trusting_catalogue
+from fakes.catalog import catalog_of, moment, signed, snapshot, trusting_catalog
 from fakes.shorthand import at, written
 from rows import rows
 
@@ -107,11 +107,11 @@ REFUSED = {
 
 @rows("store, question, which, is_exact", FOUND)
 def test_snapshot_is_found(store: str, question: str | int, which: int, is_exact: bool) -> None:
-    catalogue = catalogue_of(*written(store))
+    catalog = catalog_of(*written(store))
 
-    selection = select(catalogue, asked(question))
+    selection = select(catalog, asked(question))
 
-    assert (selection.snapshot, selection.is_exact) == (catalogue.snapshots[which], is_exact)
+    assert (selection.snapshot, selection.is_exact) == (catalog.snapshots[which], is_exact)
 
 
 @rows("store, question, kind, named, step", REFUSED)
@@ -121,7 +121,7 @@ def test_nothing_is_guessed(
     snapshots = written(store)
 
     with pytest.raises(kind) as caught:
-        select(catalogue_of(*snapshots), asked(question))
+        select(catalog_of(*snapshots), asked(question))
 
     assert type(caught.value) is kind
     assert [place for place, each in enumerate(snapshots) if str(each.id) in str(caught.value)] == named
@@ -132,24 +132,24 @@ def test_nothing_is_guessed(
 @pytest.mark.parametrize(("revision", "days"), [(250, ["18", "20"]), (300, ["19", "20"])])
 def test_revision_of_two_histories_is_given_by_its_time(store: str, revision: int, days: list[str]) -> None:
     with pytest.raises(RevisionAmbiguous) as refused:
-        select(catalogue_of(*written(store)), AtRevision(revision))
+        select(catalog_of(*written(store)), AtRevision(revision))
 
     assert re.findall(r"--at 2026-08-(\d\d)T00:00:00Z", refused.value.next_step) == days
 
 
 def test_note_says_how_far_off_it_is_and_what_was_assumed() -> None:
     """The distance says nothing of writes where a recovery raised the revisions; who meant local time notices."""
-    raised = catalogue_of(*written(RAISED))
+    raised = catalog_of(*written(RAISED))
 
     assert (
         select(raised, asked(500_000)).note == "the snapshot is at revision 52, before a recovery bumped the revision"
     )
     assert select(raised, asked(1_000_090)).note == "the snapshot is at revision 1000080, 10 revisions before 1000090"
-    assert "UTC" in select(raised, parse_moment("2026-08-19 04:00")).note
+    assert "UTC" in select(raised, parse_time_selector("2026-08-19 04:00")).note
 
 
 OLD, MIDDLE, _ = written(THREE)
-CATALOGUE = catalogue_of(OLD, MIDDLE)
+CATALOG = catalog_of(OLD, MIDDLE)
 
 
 @pytest.mark.parametrize(
@@ -165,7 +165,7 @@ def test_unreadable_manifest_that_is_named_ends_in_its_own_error(code: str, kind
     entry = UnreadableEntry("20260101T000000Z-aaaaaaaaaaaa", code, "does not parse")
 
     with pytest.raises(EtcdDrError, match="does not parse") as caught:
-        select(replace(CATALOGUE, unreadable=(entry,)), parse_selector("20260101"))
+        select(replace(CATALOG, unreadable=(entry,)), parse_selector("20260101"))
 
     assert type(caught.value) is kind
     assert ("delete --broken" in caught.value.next_step) is (code == "manifest.invalid")
@@ -175,7 +175,7 @@ def test_a_folder_without_a_manifest_is_said_to_be_there() -> None:
     entry = UncommittedEntry("20260101T000000Z-aaaaaaaaaaaa", moment("2026-01-01"), 1, 9)
 
     with pytest.raises(SnapshotNotFound, match="is incomplete"):
-        select(replace(CATALOGUE, uncommitted=(entry,)), parse_selector("20260101"))
+        select(replace(CATALOG, uncommitted=(entry,)), parse_selector("20260101"))
 
 
 @pytest.mark.parametrize("text", ["", "   ", "9f2", "yesterday", "latest-proven", "../../etc", "9f2c*", "x" * 500])
@@ -185,7 +185,7 @@ def test_what_can_be_no_selector_is_a_usage_error(text: str) -> None:
 
 
 PLANTED = snapshot("2026-08-20 04:00", token="9f2c41d0ffff", revision=400)
-TRUSTING = trusting_catalogue(signed(OLD), signed(MIDDLE), PLANTED)
+TRUSTING = trusting_catalog(signed(OLD), signed(MIDDLE), PLANTED)
 
 
 @pytest.mark.parametrize("text", ["latest", "latest-verified", "9f2c41d0"])
@@ -193,7 +193,7 @@ def test_nothing_but_its_own_id_means_a_snapshot_that_nobody_vouches_for(text: s
     """Whoever can write to the store can make the newest one, and one whose id begins like ours."""
     selection = select(TRUSTING, parse_selector(text))
 
-    assert selection.snapshot.vouching.is_enough
+    assert selection.snapshot.signature.is_acceptable
     assert ("skipped 1 newer snapshot" in selection.note) is text.startswith("latest")
 
 
@@ -209,20 +209,22 @@ def test_one_that_is_named_is_found_to_look_and_refused_to_whoever_would_use_it(
     with pytest.raises(SnapshotNotVouched) as in_a_request:
         select(TRUSTING, which, has_options=False)
     assert "--trust-unsigned" not in in_a_request.value.next_step
-    assert select(trust_named(TRUSTING, [str(PLANTED.id)]), which).snapshot.id == PLANTED.id
+    assert select(trust_snapshots(TRUSTING, [str(PLANTED.id)]), which).snapshot.id == PLANTED.id
 
 
 def test_a_word_trusts_nothing() -> None:
     """It would trust what nobody has seen."""
     with pytest.raises(UsageError):
-        trust_named(TRUSTING, ["latest"])
+        trust_snapshots(TRUSTING, ["latest"])
 
 
-@pytest.mark.parametrize("selector", [Latest(), Latest(verified=True), AtRevision(400), parse_moment("2026-08-21")])
+@pytest.mark.parametrize(
+    "selector", [Latest(), Latest(verified=True), AtRevision(400), parse_time_selector("2026-08-21")]
+)
 def test_where_nobody_vouches_for_any_the_way_on_is_to_sign(selector: Selector) -> None:
     """That there is no snapshot would be wrong, and frightening."""
     with pytest.raises(SnapshotNotFound) as caught:
-        select(trusting_catalogue(OLD, MIDDLE), selector)
+        select(trusting_catalog(OLD, MIDDLE), selector)
 
     assert "etcd-dr snapshot sign --cluster prod --all" in caught.value.next_step
 
@@ -248,7 +250,7 @@ NOW = datetime(2026, 12, 22, 10, 0, tzinfo=UTC)
     ],
 )
 def test_times_are_read_as_people_write_them(text: str, expected: str, assumption: str) -> None:
-    assert parse_moment(text) == AtTime(moment(expected), assumption)
+    assert parse_time_selector(text) == AtTime(moment(expected), assumption)
 
 
 @pytest.mark.parametrize(
@@ -276,7 +278,7 @@ def test_times_are_read_as_people_write_them(text: str, expected: str, assumptio
     ],
 )
 def test_time_is_seen_from_now(text: str, expected: str, assumption: str) -> None:
-    assert parse_moment(text, now=NOW) == AtTime(moment(expected), assumption)
+    assert parse_time_selector(text, now=NOW) == AtTime(moment(expected), assumption)
 
 
 @pytest.mark.parametrize(
@@ -289,7 +291,7 @@ def test_time_is_seen_from_now(text: str, expected: str, assumption: str) -> Non
 def test_what_is_no_time_by_itself_is_refused(text: str) -> None:
     """A wrong guess would recover the wrong state."""
     with pytest.raises(UsageError):
-        parse_moment(text)
+        parse_time_selector(text)
 
 
 @pytest.mark.parametrize(
@@ -302,16 +304,16 @@ def test_what_is_no_time_by_itself_is_refused(text: str) -> None:
 def test_what_is_no_time_from_now_is_refused(text: str) -> None:
     """A month is none either: elsewhere `6M` would be half a year."""
     with pytest.raises(UsageError):
-        parse_moment(text, now=NOW)
+        parse_time_selector(text, now=NOW)
 
 
 @given(st.datetimes(min_value=datetime(2000, 1, 1), max_value=datetime(2100, 1, 1), timezones=st.just(UTC)))
 def test_every_written_moment_is_read_back(value: datetime) -> None:
-    assert parse_moment(value.isoformat()).moment == value
+    assert parse_time_selector(value.isoformat()).timestamp == value
 
 
 @given(st.text(max_size=50))
 def test_any_text_is_a_selector_or_a_usage_error(text: str) -> None:
-    for parse in (parse_selector, parse_moment):
+    for parse in (parse_selector, parse_time_selector):
         with contextlib.suppress(UsageError):
             parse(text)

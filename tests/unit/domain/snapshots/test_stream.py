@@ -142,7 +142,7 @@ def test_large_database_gets_more_time_unless_a_total_is_set() -> None:
 
 def test_hash_that_costs_a_copy_is_asked_of_one_member() -> None:
     """Each answer is the whole database once more; it may also be forgone."""
-    wanted, unwanted = (SnapshotLimits().by_copies(is_wanted=is_wanted) for is_wanted in (True, False))
+    wanted, unwanted = (SnapshotLimits().with_copy_hashing(is_enabled=is_wanted) for is_wanted in (True, False))
 
     assert (wanted.hashed_by, wanted.witness_count, wanted.hash_live_members) == ("copy", 1, True)
     assert not unwanted.hash_live_members

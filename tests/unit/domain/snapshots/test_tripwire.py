@@ -14,29 +14,29 @@ import pytest
 
 from etcd_dr.domain.nodes.expectations import Expectations
 from etcd_dr.domain.records import canonical_json, parse_record
-from etcd_dr.domain.snapshots.pin import KeyFall, Pin
-from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.snapshots.tripwire import (
+from etcd_dr.domain.snapshots.mass_deletion import (
     KeyReading,
-    TripwireTerms,
-    fall_between,
-    fall_between_snapshots,
-    fall_since,
-    last_good,
-    open_trip,
+    MassDeletionThresholds,
+    add_reading,
+    drop_between_readings,
+    drop_between_snapshots,
+    drop_since_snapshot,
+    find_unacknowledged_deletion,
+    last_snapshot_before_drop,
     pin_reason,
-    remember,
     undo_command,
-    undo_step,
+    undo_hint,
 )
+from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin
+from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.hints import hint_commands
-from fakes.catalogue import catalogue_of, moment, snapshot
+from fakes.catalog import catalog_of, moment, snapshot
 from rows import rows
 
 NOON = moment("2026-08-20 12:00")
 MINUTE = timedelta(minutes=1)
 CLUSTER_ID = 0x9E2FA4CF38D7116F
-TERMS = TripwireTerms(fall_percent=30, min_keys=500, within=timedelta(hours=1))
+TERMS = MassDeletionThresholds(fall_percent=30, min_keys=500, within=timedelta(hours=1))
 
 
 def reading(minute: int, keys: int, **changes: Any) -> KeyReading:
@@ -47,7 +47,7 @@ def reading(minute: int, keys: int, **changes: Any) -> KeyReading:
 def remembered(*readings: KeyReading) -> tuple[KeyReading, ...]:
     kept: tuple[KeyReading, ...] = ()
     for each in readings:
-        kept = remember(kept, each, within=TERMS.within)
+        kept = add_reading(kept, each, within=TERMS.within)
     return kept
 
 
@@ -56,8 +56,8 @@ def of_keys(time: str, live_keys: int, *, day: int = 20, events: int | None = 0,
     return plain.with_records(manifest=plain.manifest.replace(expects=Expectations(events=events)))
 
 
-def fall(at: str = "12:01") -> KeyFall:
-    return KeyFall(keys_before=2000, before_at=NOON, keys_after=500, at=moment(f"2026-08-20 {at}"))
+def fall(at: str = "12:01") -> KeyCountDrop:
+    return KeyCountDrop(keys_before=2000, before_at=NOON, keys_after=500, at=moment(f"2026-08-20 {at}"))
 
 
 FULL, LOGGED = reading(0, 2000), reading(0, 2000, applied_index=1100)
@@ -80,13 +80,13 @@ COUNTS = {
 
 @rows("readings, is_fall", COUNTS)
 def test_fall_between_counts(readings: list[KeyReading], is_fall: bool) -> None:
-    assert (fall_between(remembered(*readings), TERMS) is not None) is is_fall
+    assert (drop_between_readings(remembered(*readings), TERMS) is not None) is is_fall
 
 
 def test_fall_in_steps_is_measured_from_the_highest_count_and_only_counts_that_matter_are_remembered() -> None:
     kept = remembered(reading(0, 1000), reading(1, 3000), reading(20, 2600), reading(40, 2300), reading(59, 2100))
 
-    found = fall_between(kept, TERMS)
+    found = drop_between_readings(kept, TERMS)
 
     assert (found.keys_before, found.keys_after, found.percent, found.before_at) == (3000, 2100, 30.0, NOON + MINUTE)
     assert len(remembered(*(reading(minute, 1000 + minute) for minute in range(50)))) == 1
@@ -97,8 +97,8 @@ def test_recovery_begins_a_new_history(changes: dict[str, int]) -> None:
     """Fewer keys in restored data are no deletion; the same fall a minute later is one."""
     restored, grown, gone = (reading(minute, keys, **changes) for minute, keys in ((1, 100), (2, 1000), (3, 10)))
 
-    assert fall_between(remembered(FULL, restored), TERMS) is None
-    assert fall_between(remembered(FULL, restored, grown, gone), TERMS) is not None
+    assert drop_between_readings(remembered(FULL, restored), TERMS) is None
+    assert drop_between_readings(remembered(FULL, restored, grown, gone), TERMS) is not None
 
 
 BARE, FEW, BEFORE = reading(1, 100), reading(10, 600, events=100), of_keys("10:00", 2000, entries=950)
@@ -120,17 +120,17 @@ SINCE_SNAPSHOT = {
 
 @rows("newest, first, is_fall", SINCE_SNAPSHOT)
 def test_first_count_is_compared_with_the_newest_snapshot(newest: Snapshot, first: KeyReading, is_fall: bool) -> None:
-    assert (fall_since(newest, first, TERMS) is not None) is is_fall
+    assert (drop_since_snapshot(newest, first, TERMS) is not None) is is_fall
 
 
 def test_two_newest_proven_snapshots_are_compared_where_nobody_counts() -> None:
     """An unproven one between them is passed over; one of another cluster, or after a recovery, is not comparable."""
     newer, unproven = of_keys("12:00", 100, revision=901), of_keys("11:00", 100, state="unproven")
 
-    assert fall_between_snapshots(catalogue_of(of_keys("10:00", 2000), unproven, newer), TERMS).at == newer.taken_at
-    assert fall_between_snapshots(catalogue_of(newer), TERMS) is None
+    assert drop_between_snapshots(catalog_of(of_keys("10:00", 2000), unproven, newer), TERMS).at == newer.taken_at
+    assert drop_between_snapshots(catalog_of(newer), TERMS) is None
     for other in ({"revision": 901, "cluster_id": "1"}, {"revision": 1_001_000, "entries": 40}):
-        assert fall_between_snapshots(catalogue_of(BEFORE, of_keys("12:00", 100, **other)), TERMS) is None
+        assert drop_between_snapshots(catalog_of(BEFORE, of_keys("12:00", 100, **other)), TERMS) is None
 
 
 def test_last_good_snapshot_still_has_the_keys() -> None:
@@ -138,7 +138,7 @@ def test_last_good_snapshot_still_has_the_keys() -> None:
     good, half, damaged = of_keys("11:00", 2000), of_keys("11:59", 900), of_keys("11:58", 2000, state="damaged")
     stores = ((good, damaged, half), (half,), (), (good, of_keys("12:05", 2000)))
 
-    assert [last_good(catalogue_of(*each), fall(), TERMS) for each in stores] == [good, half, None, good]
+    assert [last_snapshot_before_drop(catalog_of(*each), fall(), TERMS) for each in stores] == [good, half, None, good]
 
 
 @pytest.mark.parametrize(("first", "second"), [("000000000001", "ffffffffffff"), ("ffffffffffff", "000000000001")])
@@ -147,10 +147,12 @@ def test_keys_that_vanish_between_two_snapshots_of_one_second_are_kept(first: st
     good = of_keys("12:00", 2000, token=first, minutes=0.003)
     bare = of_keys("12:00", 3, token=second, minutes=0.012, revision=901)
 
-    found = fall_between_snapshots(catalogue_of(bare, good), TERMS)
+    found = drop_between_snapshots(catalog_of(bare, good), TERMS)
 
-    assert last_good(catalogue_of(bare, good), found, TERMS) == good
-    trip = open_trip(catalogue_of(bare, replace(good, pin=Pin(at=NOON, by="x", fall=found))), hold=TERMS.hold, now=NOON)
+    assert last_snapshot_before_drop(catalog_of(bare, good), found, TERMS) == good
+    trip = find_unacknowledged_deletion(
+        catalog_of(bare, replace(good, pin=Pin(at=NOON, by="x", fall=found))), hold=TERMS.hold, now=NOON
+    )
     assert (trip.snapshot_id, trip.next_id) == (str(good.id), str(bare.id))
 
 
@@ -158,12 +160,12 @@ def test_open_trip_is_the_newest_fall_that_is_pinned() -> None:
     """For as long as it is held; a person's pin is none."""
     falls, left = {"09:00": None, "11:00": fall("12:01"), "13:00": fall("14:01")}, of_keys("15:00", 3)
     pinned = [replace(of_keys(time, 2000), pin=Pin(at=NOON, by="x", fall=found)) for time, found in falls.items()]
-    stored, week = catalogue_of(*pinned, left), timedelta(days=7)
+    stored, week = catalog_of(*pinned, left), timedelta(days=7)
 
-    trip = open_trip(stored, hold=week, now=moment("2026-08-27 14:00"))
+    trip = find_unacknowledged_deletion(stored, hold=week, now=moment("2026-08-27 14:00"))
 
-    assert (trip.fall, trip.snapshot_id, trip.next_id) == (fall("14:01"), str(pinned[-1].id), str(left.id))
-    assert open_trip(stored, hold=week, now=moment("2026-08-27 15:00")) is None
+    assert (trip.drop, trip.snapshot_id, trip.next_id) == (fall("14:01"), str(pinned[-1].id), str(left.id))
+    assert find_unacknowledged_deletion(stored, hold=week, now=moment("2026-08-27 15:00")) is None
 
 
 def test_pin_tells_the_numbers_and_keeps_what_a_person_said() -> None:
@@ -201,14 +203,14 @@ def test_what_can_be_no_namespace_is_passed_over(stored: object, read: tuple[str
     """A name from the bucket ends up in a command; and a strange one must not hide that keys vanished."""
     document = fall().model_dump(mode="json") | {"namespaces": stored}
 
-    assert KeyFall.model_validate(document).namespaces == read
+    assert KeyCountDrop.model_validate(document).namespaces == read
 
 
 def test_undo_is_a_command_for_each_namespace_and_a_list_where_none_is_known() -> None:
     """It can be pasted as it stands."""
     one, two = (fall().replace(namespaces=names) for names in (("shop",), ("shop", "cart")))
 
-    assert hint_commands(undo_step(one)) == ["etcd-dr objects restore -n shop --before-deletion --dry-run"]
-    assert undo_step(two).endswith("--dry-run\nRepeat the command for cart.")
-    assert hint_commands(undo_step(fall())) == ["etcd-dr objects list --deleted"]
+    assert hint_commands(undo_hint(one)) == ["etcd-dr objects restore -n shop --before-deletion --dry-run"]
+    assert undo_hint(two).endswith("--dry-run\nRepeat the command for cart.")
+    assert hint_commands(undo_hint(fall())) == ["etcd-dr objects list --deleted"]
     assert undo_command("shop; id") == ""

@@ -11,9 +11,9 @@ import pytest
 from etcd_dr.domain.changes.change_log import Segment
 from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.undelete import plan_undelete
-from etcd_dr.domain.snapshots.catalogue import Catalogue
+from etcd_dr.domain.snapshots.catalog import Catalog
 from etcd_dr.domain.snapshots.hidden import HiddenObject, HiddenSnapshot
-from fakes.catalogue import catalogue_of, moment, snapshot
+from fakes.catalog import catalog_of, moment, snapshot
 from fakes.change_log import segment
 
 LAYOUT = ClusterLayout("etcd", "prod")
@@ -21,7 +21,7 @@ OLD = snapshot("2026-08-10T00:00:00Z")
 NEWEST = snapshot("2026-08-20T00:00:00Z")
 DELETED_AT = moment("2026-08-20T12:00:00Z")
 EARLIER = DELETED_AT - timedelta(hours=6)
-NEWEST_IS_HIDDEN = replace(catalogue_of(OLD), hidden=(HiddenSnapshot(str(NEWEST.id), NEWEST.taken_at, DELETED_AT),))
+NEWEST_IS_HIDDEN = replace(catalog_of(OLD), hidden=(HiddenSnapshot(str(NEWEST.id), NEWEST.taken_at, DELETED_AT),))
 SNAPSHOT_KEYS = [LAYOUT.manifest(NEWEST.id), LAYOUT.data(NEWEST.id), LAYOUT.companions(NEWEST.id)]
 
 
@@ -29,8 +29,8 @@ def hidden(key: str, at: datetime = DELETED_AT) -> HiddenObject:
     return HiddenObject(key, 1000, "version", modified_at=OLD.taken_at, hidden_at=at, marker_ids=("marker",))
 
 
-def restored_keys(catalogue: Catalogue, objects: Sequence[HiddenObject], listed: Sequence[Segment] = ()) -> set[str]:
-    return {restored.key for restored in plan_undelete(LAYOUT, catalogue, objects, listed).objects}
+def restored_keys(catalog: Catalog, objects: Sequence[HiddenObject], listed: Sequence[Segment] = ()) -> set[str]:
+    return {restored.key for restored in plan_undelete(LAYOUT, catalog, objects, listed).objects}
 
 
 @pytest.mark.parametrize(
@@ -40,11 +40,11 @@ def restored_keys(catalogue: Catalogue, objects: Sequence[HiddenObject], listed:
         (LAYOUT.pin(NEWEST.id), DELETED_AT, True),
         (LAYOUT.pin(NEWEST.id), EARLIER, False),
         (LAYOUT.pin(OLD.id), DELETED_AT, False),
-        (f"{LAYOUT.proofs(OLD.id)}stored.json", DELETED_AT, True),
+        (f"{LAYOUT.verifications(OLD.id)}stored.json", DELETED_AT, True),
         (f"{LAYOUT.recoveries}20260801-a/plan.json", DELETED_AT, True),
         (f"{LAYOUT.recoveries}lock.json", DELETED_AT, False),
         (LAYOUT.decision(NEWEST.taken_at), DELETED_AT, False),
-        (LAYOUT.removed_line(OLD.id), EARLIER, False),
+        (LAYOUT.removal_record(OLD.id), EARLIER, False),
     ],
 )
 def test_objects_that_are_restored_with_a_snapshot(key: str, at: datetime, is_restored: bool) -> None:
@@ -71,14 +71,14 @@ def test_change_log_is_restored_without_pruned_and_merged_segments() -> None:
 def test_change_log_is_restored_if_no_snapshot_is_hidden() -> None:
     key = segment(NEWEST, until="2026-08-20T01:00:00Z").key(LAYOUT)
 
-    assert restored_keys(catalogue_of(OLD, NEWEST), [hidden(key)]) == {key}
+    assert restored_keys(catalog_of(OLD, NEWEST), [hidden(key)]) == {key}
 
 
 def test_gap_in_an_older_recording_is_restored() -> None:
     first = segment(OLD, until="2026-08-11T00:00:00Z")
     second = segment(OLD, since="2026-08-11T00:00:00Z", until="2026-08-12T00:00:00Z").key(LAYOUT)
 
-    assert restored_keys(catalogue_of(OLD, NEWEST), [hidden(second)], [first]) == {second}
+    assert restored_keys(catalog_of(OLD, NEWEST), [hidden(second)], [first]) == {second}
 
 
 def test_nothing_is_restored_after_normal_operation() -> None:
@@ -86,4 +86,4 @@ def test_nothing_is_restored_after_normal_operation() -> None:
     merged = segment(NEWEST, until="2026-08-20T00:00:10Z").key(LAYOUT)
     listed = segment(NEWEST, until="2026-08-20T01:00:00Z")
 
-    assert restored_keys(catalogue_of(OLD, NEWEST), [hidden(pruned), hidden(merged)], [listed]) == set()
+    assert restored_keys(catalog_of(OLD, NEWEST), [hidden(pruned), hidden(merged)], [listed]) == set()

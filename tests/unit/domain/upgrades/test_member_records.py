@@ -17,17 +17,17 @@ from etcd_dr.domain.members.member_records import (
     DATABASE,
     LOG,
     RAFT_SNAPSHOT,
-    V2_MARKS,
+    V2_MARKERS,
     RaftSnapshot,
-    SnapshotUnreadable,
+    RaftSnapshotUnreadable,
     V2Request,
-    files_behind,
     read_raft_snapshot,
     v2_requests,
+    wal_files_after,
 )
-from etcd_dr.domain.protobuf import encoded_field
+from etcd_dr.domain.protobuf import encode_field
 from etcd_dr.domain.stored_membership import RaftMembers
-from etcd_dr.domain.write_ahead_log import read_log_file
+from etcd_dr.domain.write_ahead_log import parse_wal_file
 from etcd_dr.errors import Cancelled, NodeFault
 from fakes.member_log import MemberLogFile, put
 from rows import rows
@@ -49,14 +49,14 @@ def store(content: Mapping[str, object]) -> bytes:
 
 
 def conf_state(*, voters: tuple[int, ...] = (1,), learners: tuple[int, ...] = ()) -> bytes:
-    return b"".join([*(encoded_field(1, each) for each in voters), *(encoded_field(2, each) for each in learners)])
+    return b"".join([*(encode_field(1, each) for each in voters), *(encode_field(2, each) for each in learners)])
 
 
 def snapshot(data: bytes, *, raft: bytes = conf_state(), checksum: int | None = None, index: int = 900) -> bytes:
     """Return a file `member/snap/*.snap` of term 3."""
-    metadata = encoded_field(1, raft) + encoded_field(2, index) + encoded_field(3, 3)
-    body = (encoded_field(1, data) if data else b"") + encoded_field(2, metadata)
-    return encoded_field(1, crc32c(body) if checksum is None else checksum) + encoded_field(2, body)
+    metadata = encode_field(1, raft) + encode_field(2, index) + encode_field(3, 3)
+    body = (encode_field(1, data) if data else b"") + encode_field(2, metadata)
+    return encode_field(1, crc32c(body) if checksum is None else checksum) + encode_field(2, body)
 
 
 def test_raft_snapshot_tells_where_it_ends_and_who_is_a_member() -> None:
@@ -71,7 +71,7 @@ def test_raft_snapshot_of_37_has_no_store() -> None:
     """Nothing is said of members then, which is not the same as that there are none."""
     found = read_raft_snapshot(snapshot(b""))
 
-    assert (found.members, found.users_content) == (None, ())
+    assert (found.members, found.user_paths) == (None, ())
 
 
 CONTENTS = {
@@ -88,7 +88,7 @@ CONTENTS = {
 @rows("content, named", CONTENTS)
 def test_content_of_users_is_named(content: Mapping[str, object], named: tuple[str, ...]) -> None:
     """3.6 does not start with any of it. The paths are those that the v2 API takes."""
-    assert read_raft_snapshot(snapshot(store({**OWN, **content}))).users_content == named
+    assert read_raft_snapshot(snapshot(store({**OWN, **content}))).user_paths == named
 
 
 DAMAGED = {
@@ -109,13 +109,13 @@ DAMAGED = {
 @rows("raw", DAMAGED)
 def test_damaged_raft_snapshot_is_unreadable(raw: bytes) -> None:
     """etcd goes on with the one before, and so does who asks here: a wrong answer would be believed."""
-    with pytest.raises(SnapshotUnreadable):
+    with pytest.raises(RaftSnapshotUnreadable):
         read_raft_snapshot(raw)
 
 
 def request(method: str, path: str = "", *, number: int = 5) -> bytes:
     """Return an etcdserverpb.Request as 3.4 and 3.5 log it: with its number, and with fields that are empty."""
-    return encoded_field(1, number) + encoded_field(2, method) + encoded_field(3, path) + encoded_field(4, "")
+    return encode_field(1, number) + encode_field(2, method) + encode_field(3, path) + encode_field(4, "")
 
 
 @pytest.mark.parametrize(
@@ -135,10 +135,10 @@ def request(method: str, path: str = "", *, number: int = 5) -> bytes:
 def test_request_is_own_only_where_36_takes_it(method: str, path: str, *, is_own: bool, is_wrapped: bool) -> None:
     """apply_v2.go, v2ToV3Request: all else ends a member of 3.6 at its start."""
     written = request(method, path)
-    [raw] = with_log([encoded_field(2, written) if is_wrapped else written]).files.values()
+    [raw] = with_log([encode_field(2, written) if is_wrapped else written]).files.values()
 
-    assert list(v2_requests(raw, read_log_file(raw), behind=0)) == [V2Request(1, method, path, is_own)]
-    assert any(mark in written for mark in V2_MARKS), "files without such a mark are not read at all"
+    assert list(v2_requests(raw, parse_wal_file(raw), after_index=0)) == [V2Request(1, method, path, is_own)]
+    assert any(mark in written for mark in V2_MARKERS), "files without such a mark are not read at all"
 
 
 def test_requests_of_v3_and_changes_of_members_are_no_requests_of_v2() -> None:
@@ -147,11 +147,11 @@ def test_requests_of_v3_and_changes_of_members_are_no_requests_of_v2() -> None:
     log.add(put(b"PUT", b"/1/x"))
     log.entry(request("PUT", "/1/x"), kind=1)
     log.entry(b"")
-    log.entry(encoded_field(2, "PATCH"))
+    log.entry(encode_field(2, "PATCH"))
     log.entry(b"\x12\xff")
     raw = log.sealed()
 
-    assert list(v2_requests(raw, read_log_file(raw), behind=0)) == []
+    assert list(v2_requests(raw, parse_wal_file(raw), after_index=0)) == []
 
 
 PEEK = DatabasePeek(1000, 2000, 5)
@@ -190,8 +190,8 @@ class Files:
             raise self.faults[name]
         return self.files[name][:limit_bytes]
 
-    def with_marks(self, names: Sequence[str]) -> Mapping[str, int | None]:
-        last = {name: max(map(self.files[name].rfind, V2_MARKS)) for name in names}
+    def find_v2_markers(self, names: Sequence[str]) -> Mapping[str, int | None]:
+        last = {name: max(map(self.files[name].rfind, V2_MARKERS)) for name in names}
         return {name: offset for name, offset in last.items() if offset >= 0}
 
 
@@ -212,7 +212,7 @@ ITS_OWN, PROBE, KEY = request("PUT", "/0/version"), request("QGET", "/"), reques
 CUT_SNAPSHOT = {raft_snapshot(1)[0]: raft_snapshot(1)[1][:-1]}
 RECORDS = {
     "users first, then probes, at last etcd": (with_log([ITS_OWN, PROBE, KEY]), ["/1/a", "/", "/0/version"], set()),
-    "a very large request": (with_log([KEY + encoded_field(4, bytes(500_000)), b""]), ["/1/a"], set()),
+    "a very large request": (with_log([KEY + encode_field(4, bytes(500_000)), b""]), ["/1/a"], set()),
     "a log that lies elsewhere may have anything": (Files(), [], {LOG}),
     "no raft snapshot tells what counts": (Files(with_log([KEY]).files | CUT_SNAPSHOT), [], {RAFT_SNAPSHOT, LOG}),
     "a torn database hides no log": (Files(with_log([KEY]).files, {"db": PeekFailed("torn")}), ["/1/a"], {DATABASE}),
@@ -224,7 +224,7 @@ RECORDS = {
 def test_requests_and_what_was_not_read(files: Files, paths: list[str], unread: set[str]) -> None:
     found = read_member_records(files, member_id=1)
 
-    assert ([each.path for each in found.requests], set(found.unread)) == (paths, unread)
+    assert ([each.path for each in found.requests], set(found.read_errors)) == (paths, unread)
     assert found.database == (None if DATABASE in unread else PEEK)
 
 
@@ -265,15 +265,15 @@ def test_one_file_with_a_request_of_a_user_is_enough() -> None:
 def test_log_tells_whose_files_they_are_and_is_read_no_further_unless_asked() -> None:
     found = read_member_records(with_log([KEY]), member_id=None, reads_log=False)
 
-    assert (found.member_id, found.requests, set(found.unread)) == (7, (), {LOG})
+    assert (found.member_id, found.requests, set(found.read_errors)) == (7, (), {LOG})
 
 
 def test_files_behind_an_index_begin_with_the_one_that_has_it() -> None:
     names = [f"{sequence:016x}-{first:016x}.wal" for sequence, first in enumerate((0, 100, 200))]
 
-    assert files_behind([*reversed(names), "0.tmp"], 150) == tuple(names[1:])
-    assert files_behind(names, 200) == (names[2],)
-    assert files_behind(names[1:], 50) == tuple(names[1:])
+    assert wal_files_after([*reversed(names), "0.tmp"], 150) == tuple(names[1:])
+    assert wal_files_after(names, 200) == (names[2],)
+    assert wal_files_after(names[1:], 50) == tuple(names[1:])
 
 
 @pytest.mark.parametrize("name", ["db", "0000000000000000-0000000000000000.wal"])

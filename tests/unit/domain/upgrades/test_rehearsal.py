@@ -8,22 +8,22 @@ from typing import Any
 import pytest
 
 from etcd_dr.documents.upgrades import UpgradeRehearsalDocument
-from etcd_dr.domain.nodes.etcd import WrittenSettings, parse_flags
-from etcd_dr.domain.nodes.removed_settings import GONE
+from etcd_dr.domain.nodes.etcd import SettingsBySource, parse_flags
+from etcd_dr.domain.nodes.removed_settings import REMOVED_SETTINGS
 from etcd_dr.domain.upgrades.rehearsal import (
-    Rehearsal,
+    RehearsalSandbox,
+    RehearsalStartSettings,
     RehearsalStep,
-    Stand,
-    StartSettings,
-    rehearsed_start,
-    warnings_in,
-    why_it_ended,
+    UpgradeRehearsal,
+    build_start_settings,
+    explain_etcd_exit,
+    extract_startup_warnings,
 )
 from rows import rows
 
-STAND = Stand("/tmp/copy", "/tmp/ca.crt", "/tmp/any.crt", "/tmp/any.key", "http://127.0.0.1:7000")
+STAND = RehearsalSandbox("/tmp/copy", "/tmp/ca.crt", "/tmp/any.crt", "/tmp/any.key", "http://127.0.0.1:7000")
 PKI = "/etc/kubernetes/pki/etcd"
-CERTIFICATES = {"cert-file": STAND.certificate, "key-file": STAND.key, "trusted-ca-file": STAND.authority}
+CERTIFICATES = {"cert-file": STAND.cert_file, "key-file": STAND.key_file, "trusted-ca-file": STAND.ca_file}
 OF_THE_STAND = {f"{side}{name}": path for side in ("", "peer-") for name, path in CERTIFICATES.items()}
 KUBEADM = {name: f"{PKI}/{name}" for name in OF_THE_STAND} | {
     "name": "cp1",
@@ -44,13 +44,13 @@ LISTENS = {"listen-client-urls": "https://127.0.0.1:2379", "listen-peer-urls": "
 HERE = OF_THE_STAND | ADDED | LISTENS | {"data-dir": STAND.data_dir, "listen-metrics-urls": STAND.metrics_url}
 
 
-def started(settings: WrittenSettings, **how: Any) -> StartSettings:
-    return rehearsed_start(settings, STAND, config_path="/tmp/etcd.yaml", **how)
+def started(settings: SettingsBySource, **how: Any) -> RehearsalStartSettings:
+    return build_start_settings(settings, STAND, config_path="/tmp/etcd.yaml", **how)
 
 
 def test_places_of_the_node_are_replaced_and_all_else_stays() -> None:
     """An unknown flag, too: whether the release takes it is what is asked."""
-    found = started(WrittenSettings(flags=KUBEADM))
+    found = started(SettingsBySource(flags=KUBEADM))
 
     assert parse_flags(found.arguments) == KUBEADM | HERE
     assert (found.environment, found.config) == ({}, None)
@@ -64,7 +64,7 @@ def as_settings(environment: Mapping[str, str]) -> dict[str, str]:
 
 def test_variable_is_replaced_as_a_variable() -> None:
     """etcd refuses a setting that is given both ways: conflicting environment variable."""
-    found = started(WrittenSettings(variables=KUBEADM), forces=True)
+    found = started(SettingsBySource(variables=KUBEADM), force_new_cluster=True)
 
     flags = parse_flags(found.arguments)
     assert flags == {"log-outputs": "stderr", "unsafe-no-fsync": "true", "force-new-cluster": "true"}
@@ -73,7 +73,7 @@ def test_variable_is_replaced_as_a_variable() -> None:
 
 def test_file_is_written_anew_with_its_types_and_sections() -> None:
     """Beside it etcd heeds no flag and no variable, so that everything has to stand in it."""
-    found = started(WrittenSettings(flags={"config-file": "/etc/etcd.yaml"}, config=KUBEADM), forces=True)
+    found = started(SettingsBySource(flags={"config-file": "/etc/etcd.yaml"}, config=KUBEADM), force_new_cluster=True)
 
     assert (found.arguments, found.environment) == (("--config-file=/tmp/etcd.yaml",), {})
     for section in ("client-transport-security", "peer-transport-security"):
@@ -89,17 +89,17 @@ def test_file_has_each_value_in_the_type_that_etcd_wants() -> None:
     texts = {"name": "0012", "auto-compaction-retention": "5", "max-snapshots": "\N{SUPERSCRIPT TWO}"}
     others = {"cipher-suites": "A,B", "experimental-corrupt-check-time": "1800000000000"}
 
-    found = started(WrittenSettings(config=texts | others)).config
+    found = started(SettingsBySource(config=texts | others)).config
 
     assert [found[name] for name in (*texts, *others)] == [*texts.values(), ["A", "B"], 1800000000000]
     assert found["log-outputs"] == ["stderr"]
-    assert started(WrittenSettings(config={"name": "true"})).config["name"] == "true"
+    assert started(SettingsBySource(config={"name": "true"})).config["name"] == "true"
 
 
 @pytest.mark.parametrize("place", ["flags", "variables"])
 def test_file_that_was_not_read_is_left_out_and_told(place: str) -> None:
     """It is not on this machine, and etcd would end because of that."""
-    found = started(WrittenSettings(**{place: {"config-file": "/etc/etcd.yaml"}}))
+    found = started(SettingsBySource(**{place: {"config-file": "/etc/etcd.yaml"}}))
 
     assert "/etc/etcd.yaml" not in "".join((*found.arguments, *found.environment.values()))
     assert found.replaced == ("config-file",)
@@ -114,20 +114,22 @@ ADDRESSES = {
 
 @rows("urls, here", ADDRESSES)
 def test_copy_listens_on_this_machine_alone(urls: str, here: str) -> None:
-    assert parse_flags(started(WrittenSettings(flags={"listen-peer-urls": urls})).arguments)["listen-peer-urls"] == here
+    assert (
+        parse_flags(started(SettingsBySource(flags={"listen-peer-urls": urls})).arguments)["listen-peer-urls"] == here
+    )
 
 
 def test_what_reaches_out_or_lies_elsewhere_is_left_out_and_told() -> None:
     flags = {"wal-dir": "/mnt/wal", "force-new-cluster": "false", "discovery-srv": "a.example", "enable-pprof": "true"}
 
-    found = started(WrittenSettings(flags=flags))
+    found = started(SettingsBySource(flags=flags))
 
     assert not flags.keys() & parse_flags(found.arguments).keys()
     assert sorted(found.replaced) == sorted(flags)
 
 
 def test_keys_of_tokens_stay_on_their_node() -> None:
-    found = started(WrittenSettings(flags={"auth-token": "jwt,pub-key=/k.pub,priv-key=/k,sign-method=RS256"}))
+    found = started(SettingsBySource(flags={"auth-token": "jwt,pub-key=/k.pub,priv-key=/k,sign-method=RS256"}))
 
     assert parse_flags(found.arguments)["auth-token"] == "simple"
 
@@ -135,9 +137,9 @@ def test_keys_of_tokens_stay_on_their_node() -> None:
 @pytest.mark.parametrize("value", ["", "a:/=0 b"])
 @pytest.mark.parametrize("place", ["flags", "variables"])
 def test_settings_that_decide_about_a_start_are_never_touched(place: str, value: str) -> None:
-    settings = {name: value for names in GONE.values() for name in names}
+    settings = {name: value for names in REMOVED_SETTINGS.values() for name in names}
 
-    found = started(WrittenSettings(**{place: settings}))
+    found = started(SettingsBySource(**{place: settings}))
 
     flags = dict(argument.removeprefix("--").split("=", 1) for argument in found.arguments)
     assert settings.items() <= (flags if place == "flags" else as_settings(found.environment)).items()
@@ -159,8 +161,8 @@ ENDS = {
 
 @rows("log, status, said", ENDS)
 def test_reason_is_found_in_the_log(log: list[str], status: int, said: str) -> None:
-    assert said in why_it_ended(log, status)
-    assert len(why_it_ended(log, status)) < 500
+    assert said in explain_etcd_exit(log, status)
+    assert len(explain_etcd_exit(log, status)) < 500
 
 
 def test_members_that_return_and_ignored_variables_are_warnings() -> None:
@@ -168,11 +170,11 @@ def test_members_that_return_and_ignored_variables_are_warnings() -> None:
     returned = '{"msg":"Detected member only in v3store but missing in v2store","member":"{ID:a9 Name:m9 }"}'
     ignored = '{"msg":"unrecognized environment variable","environment-variable":"ETCD_ENABLE_V2=true"}'
 
-    found = warnings_in([returned, returned, ignored], release="3.6.17")
+    found = extract_startup_warnings([returned, returned, ignored], release="3.6.17")
 
     assert ["m9 (a9)" in each for each in found] == [True, False]
     assert found[1].count("ETCD_ENABLE_V2") == 1
-    assert warnings_in([STARTS], release="3.6.17") == ()
+    assert extract_startup_warnings([STARTS], release="3.6.17") == ()
 
 
 @pytest.mark.parametrize(
@@ -182,4 +184,7 @@ def test_rehearsal_passes_only_where_every_step_did(results: tuple[bool | None, 
     """What could not be tried proves nothing."""
     steps = tuple(RehearsalStep("start", result, "") for result in results)
 
-    assert UpgradeRehearsalDocument.of(Rehearsal("prod", "member m1", "3.6.17", steps)).to_dict()["passed"] is passed
+    assert (
+        UpgradeRehearsalDocument.of(UpgradeRehearsal("prod", "member m1", "3.6.17", steps)).to_dict()["passed"]
+        is passed
+    )

@@ -5,26 +5,37 @@ from __future__ import annotations
 import pytest
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.nodes.bundled_etcd import that_bring
-from etcd_dr.domain.nodes.etcd import WrittenSettings
-from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.nodes.releases import KNOWN_MINORS, ComingEtcd, coming_etcd, minor_text, minors_between
-from etcd_dr.domain.nodes.removed_settings import GONE, gone_settings, serves_v2
+from etcd_dr.domain.nodes.bundled_etcd import format_releases_with
+from etcd_dr.domain.nodes.etcd import SettingsBySource
+from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.releases import (
+    KNOWN_MINORS,
+    UpgradeTarget,
+    format_minor,
+    minors_between,
+    parse_upgrade_target,
+)
+from etcd_dr.domain.nodes.removed_settings import REMOVED_SETTINGS, find_removed_settings, serves_v2
 from etcd_dr.errors import UsageError
 from rows import rows
 
 
-def coming(text: str, platform: str = "") -> ComingEtcd:
-    return coming_etcd(text, platform=platform_named(platform))
+def coming(text: str, platform: str = "") -> UpgradeTarget:
+    return parse_upgrade_target(text, platform=get_platform(platform))
 
 
 @pytest.mark.parametrize("platform", ["", "local", "systemd", "static-pod", "talos"])
 def test_release_of_etcd_means_the_same_everywhere(platform: str) -> None:
     found = [coming(text, platform) for text in ("3.6", " v3.6.17 ", "etcd 3.7.4", "3.5.0-rc.1")]
 
-    assert found == [ComingEtcd((3, 6)), ComingEtcd((3, 6), 17), ComingEtcd((3, 7), 4), ComingEtcd((3, 5), 0)]
+    assert found == [
+        UpgradeTarget((3, 6)),
+        UpgradeTarget((3, 6), 17),
+        UpgradeTarget((3, 7), 4),
+        UpgradeTarget((3, 5), 0),
+    ]
     assert [each.version for each in found[:2]] == [None, EtcdVersion(3, 6, 17)]
-    assert all(coming(minor_text(minor), platform).minor == minor for minor in KNOWN_MINORS)
+    assert all(coming(format_minor(minor), platform).minor == minor for minor in KNOWN_MINORS)
 
 
 @pytest.mark.parametrize(
@@ -58,7 +69,7 @@ def test_release_of_a_distribution_brings_its_etcd(text: str, platform: str, etc
     """That of the newest patch before the one that is named; of the newest of all, where none is."""
     found = coming(text, platform)
 
-    assert (str(found), found.brought_by) == (etcd, brought_by)
+    assert (str(found), found.bundled_with) == (etcd, brought_by)
 
 
 @pytest.mark.parametrize("platform", ["", "static-pod", "talos"])
@@ -96,9 +107,9 @@ def test_release_that_does_not_tell_its_etcd_asks_for_it(text: str, platform: st
 
 
 def test_releases_that_bring_an_etcd_are_named() -> None:
-    assert that_bring(EtcdVersion(3, 5, 26), "k3s") == "1.32.12 and later patches, 1.33.8 to 1.33.10"
-    assert that_bring(EtcdVersion(3, 5, 26), "Talos") == "1.10.9 and later patches"
-    assert that_bring(EtcdVersion(3, 5, 32), "k3s") == ""
+    assert format_releases_with(EtcdVersion(3, 5, 26), "k3s") == "1.32.12 and later patches, 1.33.8 to 1.33.10"
+    assert format_releases_with(EtcdVersion(3, 5, 26), "Talos") == "1.10.9 and later patches"
+    assert format_releases_with(EtcdVersion(3, 5, 32), "k3s") == ""
 
 
 def test_upgrade_comes_to_every_minor_between() -> None:
@@ -136,31 +147,31 @@ SETTINGS = {
 }
 
 
-def made(place: str, setting: str) -> WrittenSettings:
-    return WrittenSettings(**{place: dict([setting.split("=")])})
+def made(place: str, setting: str) -> SettingsBySource:
+    return SettingsBySource(**{place: dict([setting.split("=")])})
 
 
 @rows("place, setting, minor, expected", SETTINGS)
 def test_replacement_and_whether_etcd_ends(place: str, setting: str, minor: int, expected: object) -> None:
-    found = gone_settings(made(place, setting), [(3, minor)])
+    found = find_removed_settings(made(place, setting), [(3, minor)])
 
-    assert [(each.replacement, each.ends_etcd) for each in found] == expected
+    assert [(each.replacement, each.prevents_startup) for each in found] == expected
 
 
 def test_setting_is_told_as_it_is_written() -> None:
-    said = [gone_settings(made(place, CHECK), [(3, 7)])[0].said for place in (FLAG, VARIABLE, FILE)]
+    said = [find_removed_settings(made(place, CHECK), [(3, 7)])[0].text for place in (FLAG, VARIABLE, FILE)]
 
     assert said == [f"--{CHECK}", "ETCD_EXPERIMENTAL_CORRUPT_CHECK_TIME=30m", "experimental-corrupt-check-time: 30m"]
 
 
 @pytest.mark.parametrize("value", ["", "false", "x y"])
-@pytest.mark.parametrize("minor", GONE, ids=minor_text)
+@pytest.mark.parametrize("minor", REMOVED_SETTINGS, ids=format_minor)
 def test_flag_ends_exactly_the_minor_that_lacks_it(minor: tuple[int, int], value: str) -> None:
-    flags = {"name": "m1"} | {name: value for names in GONE.values() for name in names}
+    flags = {"name": "m1"} | {name: value for names in REMOVED_SETTINGS.values() for name in names}
 
-    found = gone_settings(WrittenSettings(flags=flags), [minor])
+    found = find_removed_settings(SettingsBySource(flags=flags), [minor])
 
-    assert {each.name: each.ends_etcd for each in found} == dict.fromkeys(GONE[minor], True)
+    assert {each.name: each.prevents_startup for each in found} == dict.fromkeys(REMOVED_SETTINGS[minor], True)
 
 
 @pytest.mark.parametrize("place", [FLAG, VARIABLE, FILE])
@@ -168,4 +179,4 @@ def test_first_api_is_served_where_it_was_switched_on(place: str) -> None:
     serves = [serves_v2(made(place, f"enable-v2={value}")) for value in ("true", "TRUE", "false", "0")]
 
     assert serves == [True, True, False, False]
-    assert not serves_v2(WrittenSettings())
+    assert not serves_v2(SettingsBySource())

@@ -12,24 +12,24 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.cluster import Alarm, Member, id_text
+from etcd_dr.domain.cluster import Alarm, Member, format_etcd_id
 from etcd_dr.domain.database import DatabasePeek, StoredVersions
 from etcd_dr.domain.etcd_version import EtcdVersion
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.findings import member_files, upgrades
-from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate
+from etcd_dr.domain.health.findings.evaluation import evaluate, finding_codes
 from etcd_dr.domain.health.findings.rule import Rule
-from etcd_dr.domain.health.upgrade_survey import SETTINGS, KeptSnapshot, SurveyedMember, UpgradeSurvey
+from etcd_dr.domain.health.upgrade_facts import SETTINGS, MemberUpgradeFacts, RollbackSnapshot, UpgradeFacts
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT, MemberRecords, RaftSnapshot, V2Request
-from etcd_dr.domain.members.observation import Answer, Observation
-from etcd_dr.domain.nodes.etcd import WrittenSettings
-from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.nodes.releases import ComingEtcd, coming_etcd
+from etcd_dr.domain.members.observation import Observation, ProbeResult
+from etcd_dr.domain.nodes.etcd import SettingsBySource
+from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.releases import UpgradeTarget, parse_upgrade_target
 from etcd_dr.domain.snapshots.manifest import Manifest, MisrecordedEntry
 from etcd_dr.domain.stored_membership import RaftMembers
 from etcd_dr.domain.upgrades.report import OutlookVerdict, UpgradeReport, survey_next_minor
-from fakes.catalogue import snapshot
+from fakes.catalog import snapshot
 from fakes.clock import MORNING
 from fakes.observations import CLUSTER_ID, all_bent, all_list, healthy, member_id, row, silent
 from rows import rows
@@ -38,12 +38,12 @@ W, C, N = Severity.WARNING, Severity.CRITICAL, Severity.INFO
 NAMES = ("m1", "m2", "m3")
 IDS = frozenset(map(member_id, NAMES))
 LISTED, VOTERS = tuple(map(row, NAMES)), RaftMembers(IDS)
-OWN = V2Request(7, "PUT", "/0/version", is_own=True)
-PROBE = V2Request(8, "QGET", "/", is_own=False)
+OWN = V2Request(7, "PUT", "/0/version", is_internal=True)
+PROBE = V2Request(8, "QGET", "/", is_internal=False)
 
 
-def kept(*, hours: float = 1) -> KeptSnapshot:
-    return KeptSnapshot("s", MORNING - timedelta(hours=hours), EtcdVersion(3, 5, 36), 900, IDS)
+def kept(*, hours: float = 1) -> RollbackSnapshot:
+    return RollbackSnapshot("s", MORNING - timedelta(hours=hours), EtcdVersion(3, 5, 36), 900, IDS)
 
 
 def records(
@@ -55,22 +55,24 @@ def records(
     return MemberRecords(member_id("m1"), database, snapshot, requests)
 
 
-def survey(step: str = "3.5.36 3.6", m1: MemberRecords | None = None, *, m2: str = "", **more: Any) -> UpgradeSurvey:
+def survey(step: str = "3.5.36 3.6", m1: MemberRecords | None = None, *, m2: str = "", **more: Any) -> UpgradeFacts:
     """Return a sound cluster of three before a step between releases. `m1` are its files, `m2` is its release."""
     running, to = step.split()
     observed = more.pop("seen", None) or all_bent(healthy(), status={"version": running})
-    version, commands = EtcdVersion.parse(running), platform_named(more.pop("platform", "systemd"))
-    settings = WrittenSettings(flags=more.pop("flags", {}), variables=more.pop("variables", {}))
+    version, commands = EtcdVersion.parse(running), get_platform(more.pop("platform", "systemd"))
+    settings = SettingsBySource(flags=more.pop("flags", {}), variables=more.pop("variables", {}))
     members = [
-        SurveyedMember("m1", member_id("m1"), version, records=m1 or records(), settings=settings),
-        SurveyedMember("m2", member_id("m2"), EtcdVersion.parse(m2 or running)),
-        SurveyedMember("m3", member_id("m3"), version),
+        MemberUpgradeFacts("m1", member_id("m1"), version, records=m1 or records(), settings=settings),
+        MemberUpgradeFacts("m2", member_id("m2"), EtcdVersion.parse(m2 or running)),
+        MemberUpgradeFacts("m3", member_id("m3"), version),
     ]
-    known: dict[str, Any] = {"kept": kept(), "has_store": True, "cluster": ClusterRound(observed), **more}
-    return UpgradeSurvey(coming_etcd(to, platform=commands), version, members, commands, asked=to, **known)
+    known: dict[str, Any] = {"kept": kept(), "has_store": True, "cluster": ClusterCheck(observed), **more}
+    return UpgradeFacts(
+        parse_upgrade_target(to, platform=commands), version, members, commands, requested_version=to, **known
+    )
 
 
-def found(seen: UpgradeSurvey, code: str) -> list[Finding]:
+def found(seen: UpgradeFacts, code: str) -> list[Finding]:
     return [finding for finding in evaluate(seen) if finding.code == code]
 
 
@@ -81,11 +83,11 @@ RETURNED = records(listed=ZOMBIE, raft=None, then=IDS | {member_id("m9")})
 LEARNS = records(listed=LEARNER, raft=RaftMembers(IDS - {member_id("m3")}, frozenset({member_id("m3")})))
 FOUR = all_list(healthy(), *ZOMBIE)
 FOUR_ON_36 = all_bent(FOUR, status={"version": "3.6.17"})
-ALARMED = all_bent(healthy(), alarms=Answer((Alarm(member_id("m1"), "NOSPACE"),)))
+ALARMED = all_bent(healthy(), alarms=ProbeResult((Alarm(member_id("m1"), "NOSPACE"),)))
 V2_KEYS, PROBED, OF_37 = records(content=("/skydns",)), records(requests=(PROBE,)), records(storage="3.7.0")
 NO_V2, RENAMED = {"enable-v2": "false"}, {"experimental-corrupt-check-time": "30m"}
 
-FIRES: dict[str, dict[str, tuple[Severity, UpgradeSurvey, dict[str, Any]]]] = {
+FIRES: dict[str, dict[str, tuple[Severity, UpgradeFacts, dict[str, Any]]]] = {
     "etcd.downgrade_open": {
         "to an older release": (C, survey(m1=records(downgrade_to="3.4.0")), {"databases": "m1"}),
         "that has arrived, and ends by itself": (W, survey(m1=records(downgrade_to="3.5.0")), {}),
@@ -126,25 +128,28 @@ FIRES: dict[str, dict[str, tuple[Severity, UpgradeSurvey, dict[str, Any]]]] = {
         "a flag": (C, survey(flags=NO_V2), {"members": "m1", "written_as": "flag"}),
         "a variable": (W, survey(TO_37, variables=RENAMED), {"written_as": "variable"}),
     },
-    "upgrade.no_way_back": {"none": (W, survey(kept=None), {}), "a stale one": (W, survey(kept=kept(hours=25)), {})},
+    "upgrade.no_way_back": {
+        "none": (W, survey(rollback_snapshot=None), {}),
+        "a stale one": (W, survey(rollback_snapshot=kept(hours=25)), {}),
+    },
 }
 SILENT = {
     "only the release two ahead starts on the database": (survey(SKIPS, OF_37), "upgrade.steps"),
     "another patch is no upgrade under way": (survey(m2="3.5.30"), "upgrade.under_way"),
-    "no alarm": (survey(seen=all_bent(healthy(), alarms=Answer(()))), "upgrade.cluster_unwell"),
+    "no alarm": (survey(seen=all_bent(healthy(), alarms=ProbeResult(()))), "upgrade.cluster_unwell"),
     "who is known to be removed is not missed": (survey(TO_37, REMOVED, seen=FOUR_ON_36), "upgrade.cluster_unwell"),
     "a member that was just added": (survey(m1=ADDED, seen=FOUR), "members.removed_in_database"),
     "a learner that is one": (survey(m1=LEARNS, seen=all_list(healthy(), *LEARNER)), "members.learner_in_database"),
-    "only the minor is known": (survey("3.5.0 3.6", knows_patch=False), "upgrade.patch"),
+    "only the minor is known": (survey("3.5.0 3.6", is_patch_known=False), "upgrade.patch"),
     "3.5 takes keys of v2": (survey("3.4.27 3.5", V2_KEYS), "etcd.v2_content"),
     "3.6 takes what 3.5 made itself": (survey(m1=records(requests=(OWN,))), "upgrade.v2_requests"),
     "so does 3.7.4": (survey("3.6.17 3.7.4", records(requests=(OWN,))), "upgrade.v2_requests"),
     "a database of the running release": (survey(m1=records(storage="3.5.0")), "upgrade.storage_version"),
     "a variable that was off": (survey(variables=NO_V2), "upgrade.setting_gone"),
     "a setting that 3.6 still knows": (survey(variables=RENAMED), "upgrade.setting_gone"),
-    "no store to keep a snapshot in": (survey(kept=None, has_store=False), "upgrade.no_way_back"),
-    "a fresh snapshot": (survey(kept=kept(hours=23)), "upgrade.no_way_back"),
-    "a patch needs no snapshot": (survey(PATCH, kept=None), "upgrade.no_way_back"),
+    "no store to keep a snapshot in": (survey(rollback_snapshot=None, has_store=False), "upgrade.no_way_back"),
+    "a fresh snapshot": (survey(rollback_snapshot=kept(hours=23)), "upgrade.no_way_back"),
+    "a patch needs no snapshot": (survey(PATCH, rollback_snapshot=None), "upgrade.no_way_back"),
 }
 
 
@@ -157,24 +162,24 @@ def test_rule_fires_with_its_severity_and_evidence_and_tells_what_to_do(code: st
     assert findings[0].severity is severity
     assert evidence.items() <= findings[0].evidence.items()
     for finding in findings:
-        assert finding.severity in codes_of(UpgradeSurvey)[code].severities
+        assert finding.severity in finding_codes(UpgradeFacts)[code].severities
         assert finding.summary[-1] != "."
         assert "\n" not in finding.summary
         assert len(finding.next_step) > 20
 
 
 @rows("seen, code", SILENT)
-def test_rule_stays_silent_next_to_its_limit(seen: UpgradeSurvey, code: str) -> None:
+def test_rule_stays_silent_next_to_its_limit(seen: UpgradeFacts, code: str) -> None:
     assert found(seen, code) == []
 
 
 def test_every_rule_has_a_row_and_its_place_in_the_order() -> None:
     """One that is defined and not listed would never be asked."""
     rules = {name: each for name, each in (vars(member_files) | vars(upgrades)).items() if isinstance(each, Rule)}
-    defined = [name for name, rule in rules.items() if rule.subject is UpgradeSurvey]
+    defined = [name for name, rule in rules.items() if rule.subject is UpgradeFacts]
 
-    assert sorted(rule.judge.__name__ for rule in upgrades.IN_ORDER) == sorted(defined)
-    assert set(FIRES) == set(codes_of(UpgradeSurvey))
+    assert sorted(rule.function.__name__ for rule in upgrades.ORDERED_RULES) == sorted(defined)
+    assert set(FIRES) == set(finding_codes(UpgradeFacts))
 
 
 @pytest.mark.parametrize("step", ["3.4.27 3.5", "3.5.36 3.6", TO_37, "3.5.30 3.5", PATCH])
@@ -190,7 +195,7 @@ def test_first_good_patch_is_not_doubted(step: str) -> None:
 def test_findings_come_in_the_order_of_their_cure() -> None:
     """No member may be restarted while a downgrade is open; the snapshot is taken when all else is done."""
     damaged = records(listed=ZOMBIE, requests=(PROBE,), downgrade_to="3.4.0")
-    seen = survey("3.5.16 3.6", damaged, flags={"proxy": "off"}, kept=None)
+    seen = survey("3.5.16 3.6", damaged, flags={"proxy": "off"}, rollback_snapshot=None)
 
     assert [finding.code for finding in evaluate(seen)] == [
         "etcd.downgrade_open",
@@ -218,7 +223,7 @@ ADVICE = {
 
 
 @rows("seen, code, words, are_said", ADVICE)
-def test_advice_of_each_finding(seen: UpgradeSurvey, code: str, words: str, are_said: list[bool]) -> None:
+def test_advice_of_each_finding(seen: UpgradeFacts, code: str, words: str, are_said: list[bool]) -> None:
     assert [words in finding.next_step for finding in found(seen, code)] == are_said
 
 
@@ -234,7 +239,7 @@ def test_release_of_k3s_is_the_way_to_another_etcd() -> None:
     seen = survey("3.5.25 v1.34.3+k3s1", REMOVED, platform="")
 
     for code in ("upgrade.patch", "members.removed_in_database"):
-        told = found(replace(seen, commands=seen.coming.commands), code)[0].next_step
+        told = found(replace(seen, platform=seen.target.platform), code)[0].next_step
         assert "k3s 1.32.12 and later patches, 1.33.8 to 1.33.10" in told
         assert "etcd binary" not in told
 
@@ -242,33 +247,35 @@ def test_release_of_k3s_is_the_way_to_another_etcd() -> None:
 HOUR = timedelta(hours=1)
 
 
-def read(name: str, *, flags: dict[str, str] | None = None, downgrade_to: str | None = None) -> SurveyedMember:
+def read(name: str, *, flags: dict[str, str] | None = None, downgrade_to: str | None = None) -> MemberUpgradeFacts:
     """Return a member of which everything was read, on its node."""
     own = replace(records(downgrade_to=downgrade_to), member_id=member_id(name))
-    return SurveyedMember(name, member_id(name), records=own, settings=WrittenSettings(flags or {}))
+    return MemberUpgradeFacts(name, member_id(name), records=own, settings=SettingsBySource(flags or {}))
 
 
-def from_outside(name: str) -> SurveyedMember:
+def from_outside(name: str) -> MemberUpgradeFacts:
     unseen = dict.fromkeys((DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS), "on its node")
-    return SurveyedMember(name, member_id(name), unseen=unseen)
+    return MemberUpgradeFacts(name, member_id(name), uninspected=unseen)
 
 
 def stored(*wrong: tuple[int, str], source: dict[str, str] | None = None, **facts: Any) -> Manifest:
     """Return the manifest of a snapshot of m1 from an hour ago; `wrong` are ids with what these members are really."""
-    one = snapshot(MORNING - HOUR, cluster_id=id_text(CLUSTER_ID)).manifest
-    entries = tuple(MisrecordedEntry(id=id_text(each), name="", is_really=kind) for each, kind in wrong)
-    taken_of = one.source.replace(**{"member_id": id_text(member_id("m1")), "member_name": "m1", **(source or {})})
+    one = snapshot(MORNING - HOUR, cluster_id=format_etcd_id(CLUSTER_ID)).manifest
+    entries = tuple(MisrecordedEntry(id=format_etcd_id(each), name="", is_really=kind) for each, kind in wrong)
+    taken_of = one.source.replace(
+        **{"member_id": format_etcd_id(member_id("m1")), "member_name": "m1", **(source or {})}
+    )
     return one.replace(source=taken_of, database=one.database.replace(**{"misrecorded": entries, **facts}))
 
 
 SOUND, READ, OUTSIDE = healthy(), tuple(map(read, NAMES)), tuple(map(from_outside, NAMES))
 
 
-def outlook(members: Sequence[SurveyedMember] = OUTSIDE, seen: Observation = SOUND, **known: Any) -> UpgradeReport:
-    return UpgradeReport.outlook(survey_next_minor(ClusterRound(seen), members, **known), cluster="prod")
+def outlook(members: Sequence[MemberUpgradeFacts] = OUTSIDE, seen: Observation = SOUND, **known: Any) -> UpgradeReport:
+    return UpgradeReport.outlook(survey_next_minor(ClusterCheck(seen), members, **known), cluster="prod")
 
 
-DEAD, M3 = (0xDEAD, "removed"), {"member_id": id_text(member_id("m3")), "member_name": "m3"}
+DEAD, M3 = (0xDEAD, "removed"), {"member_id": format_etcd_id(member_id("m3")), "member_name": "m3"}
 RESTARTED = all_bent(SOUND, metrics={"process_started_at": MORNING.timestamp() - 60})
 GOING_BACK = {"members": [read(name, downgrade_to="3.4.0") for name in NAMES], "newest": stored()}
 WITH_FLAG = [read("m1"), read("m2", flags={"enable-v2": "false"}), read("m3")]
@@ -310,7 +317,7 @@ def test_unproven_where_nobody_can_look_at_the_nodes() -> None:
     """What most clusters have from inside Kubernetes: one sound snapshot proves one member."""
     report = outlook(newest=stored())
 
-    unseen = {(member, place) for member, place, _ in report.unseen}
+    unseen = {(member, place) for member, place, _ in report.unchecked}
     assert report.verdict is OutlookVerdict.UNPROVEN
     assert ("m1", DATABASE) not in unseen
     assert {("m1", LOG), ("m2", DATABASE)} <= unseen
@@ -320,9 +327,9 @@ def test_what_is_done_on_the_day_is_no_reason_against_the_version() -> None:
     """No snapshot is kept for the way back, a minor would be skipped, and a single member cannot be spared."""
     alone = DatabasePeek(1000, 2000, 5, members=(row("m1"),), raft=RaftMembers(frozenset({member_id("m1")})))
     member = replace(READ[0], records=replace(READ[0].records, database=alone))
-    survey = survey_next_minor(ClusterRound(healthy(1)), [member])
+    survey = survey_next_minor(ClusterCheck(healthy(1)), [member])
 
-    report = UpgradeReport.outlook(replace(survey, has_store=True, coming=ComingEtcd((3, 7))), cluster="prod")
+    report = UpgradeReport.outlook(replace(survey, has_store=True, target=UpgradeTarget((3, 7))), cluster="prod")
 
     assert report.verdict is OutlookVerdict.SOUND
 
@@ -336,4 +343,4 @@ UNKNOWN = {
 
 @rows("seen", UNKNOWN)
 def test_nothing_is_said_where_no_next_minor_is_known(seen: Observation) -> None:
-    assert survey_next_minor(ClusterRound(seen), ()) is None
+    assert survey_next_minor(ClusterCheck(seen), ()) is None

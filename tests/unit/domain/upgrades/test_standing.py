@@ -10,24 +10,24 @@ import pytest
 
 from etcd_dr.domain.database import StoredVersions
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.health.cluster_check import ClusterRound
-from etcd_dr.domain.health.upgrade_survey import PROGRAM_OF, KeptSnapshot, find_kept
-from etcd_dr.domain.members.observation import Answer, Observation
-from etcd_dr.domain.nodes.platforms import platform_named
-from etcd_dr.domain.nodes.releases import Minor, minor_of
+from etcd_dr.domain.health.cluster_check import ClusterCheck
+from etcd_dr.domain.health.upgrade_facts import PROGRAM_LABEL_PREFIX, RollbackSnapshot, find_rollback_snapshot
+from etcd_dr.domain.members.observation import Observation, ProbeResult
+from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.nodes.releases import MinorVersion, parse_minor
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.upgrades.standing import (
+from etcd_dr.domain.upgrades.status import (
     MemberVersions,
-    Progress,
-    Stage,
-    Standing,
-    Way,
-    WayName,
+    RollbackFacts,
+    RollbackPath,
+    RollbackPathName,
+    UpgradeProgress,
+    UpgradeStage,
     advise,
-    returned_members,
-    ways_back,
+    evaluate_rollback_paths,
+    find_reappeared_members,
 )
-from fakes.catalogue import catalogue_of, snapshot
+from fakes.catalog import catalog_of, snapshot
 from fakes.clock import MORNING
 from fakes.observations import all_list, bent, healthy, member_id, row, silent
 from rows import rows
@@ -37,7 +37,7 @@ OLD, HELD, NEW = ("3.5.30", "3.5.0", None), ("3.6.17", "3.5.0", "3.5.0"), ("3.6.
 BACK = ("3.6.17", "3.5.0", "3.5.0", "3.5.0")
 """The same, with the target of a downgrade."""
 KNOWN, PROGRAMS = frozenset({f"{member_id('m1'):x}"}), {"m1": "etcd:3.5.30-0"}
-KEPT = KeptSnapshot("s", MORNING - timedelta(hours=5), EtcdVersion(3, 5, 30), 900, KNOWN, PROGRAMS)
+KEPT = RollbackSnapshot("s", MORNING - timedelta(hours=5), EtcdVersion(3, 5, 30), 900, KNOWN, PROGRAMS)
 
 
 def running(*members: tuple[str | None, ...]) -> Observation:
@@ -45,30 +45,34 @@ def running(*members: tuple[str | None, ...]) -> Observation:
     seen = healthy(len(members))
     for number, (server, cluster, storage, *target) in enumerate(members, 1):
         status = {"version": server, "storage_version": storage, "downgrade_to": next(iter(target), None)}
-        versions = Answer(StoredVersions(cluster=cluster, storage=storage))
+        versions = ProbeResult(StoredVersions(cluster=cluster, storage=storage))
         seen = bent(seen, f"m{number}", status=status, http={"versions": versions})
     return seen
 
 
 STAGES = {
-    "before": (running(OLD, OLD, OLD), None, (Stage.SETTLED, None, (3, 5))),
-    "before, with a snapshot kept": (running(OLD, OLD, OLD), KEPT, (Stage.SETTLED, None, (3, 5))),
-    "one done": (running(HELD, OLD, OLD), None, (Stage.UNDER_WAY, (3, 5), (3, 6))),
-    "one left": (running(HELD, HELD, OLD), None, (Stage.UNDER_WAY, (3, 5), (3, 6))),
-    "all done a moment ago": (running(HELD, HELD, HELD), None, (Stage.LAST_MOMENT, (3, 5), (3, 6))),
-    "over": (running(NEW, NEW, NEW), None, (Stage.SETTLED, None, (3, 6))),
-    "over, and known from where": (running(NEW, NEW, NEW), KEPT, (Stage.SETTLED, (3, 5), (3, 6))),
-    "a downgrade is enabled": (running(BACK, BACK, BACK), None, (Stage.GOING_BACK, (3, 5), (3, 6))),
-    "one is back": (running(BACK, BACK, OLD), None, (Stage.GOING_BACK, (3, 5), (3, 6))),
-    "the new one does not answer": (silent(running(HELD, OLD, OLD), "m1"), None, (Stage.SETTLED, None, (3, 5))),
-    "nobody answers": (silent(running(OLD), "m1"), None, (Stage.UNKNOWN, None, None)),
-    "nobody answers, and it is known what ran": (silent(running(OLD), "m1"), KEPT, (Stage.UNKNOWN, (3, 5), None)),
+    "before": (running(OLD, OLD, OLD), None, (UpgradeStage.SETTLED, None, (3, 5))),
+    "before, with a snapshot kept": (running(OLD, OLD, OLD), KEPT, (UpgradeStage.SETTLED, None, (3, 5))),
+    "one done": (running(HELD, OLD, OLD), None, (UpgradeStage.IN_PROGRESS, (3, 5), (3, 6))),
+    "one left": (running(HELD, HELD, OLD), None, (UpgradeStage.IN_PROGRESS, (3, 5), (3, 6))),
+    "all done a moment ago": (running(HELD, HELD, HELD), None, (UpgradeStage.FINALIZING, (3, 5), (3, 6))),
+    "over": (running(NEW, NEW, NEW), None, (UpgradeStage.SETTLED, None, (3, 6))),
+    "over, and known from where": (running(NEW, NEW, NEW), KEPT, (UpgradeStage.SETTLED, (3, 5), (3, 6))),
+    "a downgrade is enabled": (running(BACK, BACK, BACK), None, (UpgradeStage.DOWNGRADING, (3, 5), (3, 6))),
+    "one is back": (running(BACK, BACK, OLD), None, (UpgradeStage.DOWNGRADING, (3, 5), (3, 6))),
+    "the new one does not answer": (silent(running(HELD, OLD, OLD), "m1"), None, (UpgradeStage.SETTLED, None, (3, 5))),
+    "nobody answers": (silent(running(OLD), "m1"), None, (UpgradeStage.UNKNOWN, None, None)),
+    "nobody answers, and it is known what ran": (
+        silent(running(OLD), "m1"),
+        KEPT,
+        (UpgradeStage.UNKNOWN, (3, 5), None),
+    ),
 }
 
 
 @rows("seen, kept, expected", STAGES)
-def test_stage_follows_from_the_versions(seen: Observation, kept: KeptSnapshot | None, expected: object) -> None:
-    progress = Progress.of(ClusterRound(seen), kept=kept)
+def test_stage_follows_from_the_versions(seen: Observation, kept: RollbackSnapshot | None, expected: object) -> None:
+    progress = UpgradeProgress.of(ClusterCheck(seen), rollback_snapshot=kept)
 
     assert (progress.stage, progress.old, progress.new) == expected
 
@@ -77,7 +81,7 @@ def test_cluster_version_is_that_of_the_storage_where_only_that_is_told() -> Non
     """A member behind a port that serves no pages still says it in its status."""
     seen = bent(healthy(1), "m1", status={"version": "3.6.17", "storage_version": "3.5.0"})
 
-    assert Progress.of(ClusterRound(seen)).cluster == (3, 5)
+    assert UpgradeProgress.of(ClusterCheck(seen)).cluster == (3, 5)
 
 
 @pytest.mark.parametrize(
@@ -87,41 +91,41 @@ def test_cluster_version_is_that_of_the_storage_where_only_that_is_told() -> Non
 )
 def test_member_may_go_back_once_protocol_and_file_are_old(member: tuple[str | None, ...], *, is_ready: bool) -> None:
     """Started too early, the old program ends: invalid downgrade."""
-    progress = Progress.of(ClusterRound(running(member)))
+    progress = UpgradeProgress.of(ClusterCheck(running(member)))
 
     assert progress.is_ready_for(progress.members[0], (3, 5)) is is_ready
 
 
 def test_who_does_not_answer_is_named_unless_it_is_no_member() -> None:
     """3.6 lists again who was removed long ago, and nobody can bring that one back."""
-    seen = ClusterRound(all_list(running(NEW), row("m1"), row("m9")))
+    seen = ClusterCheck(all_list(running(NEW), row("m1"), row("m9")))
 
-    assert Progress.of(seen).silent == ("m9",)
-    assert Progress.of(seen, without=[member_id("m9")]).silent == ()
+    assert UpgradeProgress.of(seen).unreachable == ("m9",)
+    assert UpgradeProgress.of(seen, excluded_ids=[member_id("m9")]).unreachable == ()
 
 
 def test_minor_is_read_of_whatever_etcd_calls_a_version() -> None:
-    assert minor_of("3.5.0") == minor_of("3.5") == (3, 5)
-    assert set(map(minor_of, ("", None, "not_decided", "3", "3.x"))) == {None}
+    assert parse_minor("3.5.0") == parse_minor("3.5") == (3, 5)
+    assert set(map(parse_minor, ("", None, "not_decided", "3", "3.x"))) == {None}
 
 
 def test_members_that_are_back_after_an_upgrade_are_seen_by_who_was_there_before() -> None:
     """What counts is a snapshot from before, else another member's list, else a database."""
-    back = ClusterRound(all_list(running(HELD), row("m1"), row("m9")))
+    back = ClusterCheck(all_list(running(HELD), row("m1"), row("m9")))
     nine = {"m1": (row("m9"),)}
 
-    assert returned_members(back, KEPT) == nine
-    assert returned_members(back, None) == {}
-    assert returned_members(back, None, removed_ids=[member_id("m9")]) == nine
+    assert find_reappeared_members(back, KEPT) == nine
+    assert find_reappeared_members(back, None) == {}
+    assert find_reappeared_members(back, None, removed_ids=[member_id("m9")]) == nine
 
 
 def test_member_that_was_added_since_is_not_taken_for_a_removed_one() -> None:
     """A snapshot of an upgrade that is long over does not know it, and neither does an old raft snapshot on a node."""
     kept = replace(KEPT, taken_at=MORNING - timedelta(days=30))
-    silent_one = ClusterRound(silent(running(NEW, NEW), "m2"))
+    silent_one = ClusterCheck(silent(running(NEW, NEW), "m2"))
 
-    assert returned_members(silent_one, kept) == {}
-    assert returned_members(ClusterRound(running(NEW, NEW)), None, removed_ids=[member_id("m2")]) == {}
+    assert find_reappeared_members(silent_one, kept) == {}
+    assert find_reappeared_members(ClusterCheck(running(NEW, NEW)), None, removed_ids=[member_id("m2")]) == {}
 
 
 ADVICE = {
@@ -135,33 +139,37 @@ ADVICE = {
 
 @rows("seen, says, never", ADVICE)
 def test_advice_names_a_command_that_takes_it(seen: Observation, says: str, never: str) -> None:
-    step = advise(Progress.of(ClusterRound(seen)), {}).next_step
+    step = advise(UpgradeProgress.of(ClusterCheck(seen)), {}).next_step
 
     assert (says in step, never in step) == (True, False), step
 
 
 def test_removed_members_are_never_to_be_removed_again() -> None:
     """From `member remove` every member of 3.6 ends, so this comes before anything else that may be said."""
-    advice = advise(Progress.of(ClusterRound(running(HELD, OLD))), {"m1": (row("m9"),)})
+    advice = advise(UpgradeProgress.of(ClusterCheck(running(HELD, OLD))), {"m1": (row("m9"),)})
 
-    assert "m9" in advice.said
+    assert "m9" in advice.summary
     assert "Do not remove these members yet" in advice.next_step
 
 
 def taken(hour: int, version: str | None = "3.5.30", labels: dict[str, str] | None = None, **how: Any) -> Snapshot:
     made = snapshot(f"2026-08-20 {hour:02}:00", **{"pinned": True, **how})
     source = made.manifest.source.replace(etcd_version=version)
-    return Snapshot.of(made.manifest.replace(source=source, labels=labels or {}), made.proofs, made.pin)
+    return Snapshot.of(made.manifest.replace(source=source, labels=labels or {}), made.verifications, made.pin)
 
 
 def test_newest_snapshot_of_the_minor_that_ran_before_leads_back() -> None:
     """What was taken since the upgrade does not start there any more."""
     older, before, since = taken(1), taken(2), taken(3, version="3.6.17")
-    catalogue = catalogue_of(older, before, since)
+    catalog = catalog_of(older, before, since)
 
-    assert find_kept(catalogue, minor=(3, 5)) == KeptSnapshot.of(before)
-    assert find_kept(catalogue, minor=(3, 6)) == find_kept(catalogue, minor=None) == KeptSnapshot.of(since)
-    assert find_kept(catalogue, minor=(3, 7)) is None
+    assert find_rollback_snapshot(catalog, minor=(3, 5)) == RollbackSnapshot.of(before)
+    assert (
+        find_rollback_snapshot(catalog, minor=(3, 6))
+        == find_rollback_snapshot(catalog, minor=None)
+        == RollbackSnapshot.of(since)
+    )
+    assert find_rollback_snapshot(catalog, minor=(3, 7)) is None
 
 
 NO_WAYS_BACK = {
@@ -175,28 +183,36 @@ NO_WAYS_BACK = {
 
 @rows("newer", NO_WAYS_BACK)
 def test_newer_snapshot_that_does_not_lead_back_hides_none_that_does(newer: Snapshot) -> None:
-    assert find_kept(catalogue_of(taken(1), newer), minor=(3, 5)) == KeptSnapshot.of(taken(1)) is not None
-    assert find_kept(catalogue_of(newer), minor=(3, 5)) is None
+    assert (
+        find_rollback_snapshot(catalog_of(taken(1), newer), minor=(3, 5)) == RollbackSnapshot.of(taken(1)) is not None
+    )
+    assert find_rollback_snapshot(catalog_of(newer), minor=(3, 5)) is None
 
 
 def test_kept_snapshot_remembers_what_each_node_ran() -> None:
     """Those programs are what a way back starts again; other labels are the user's."""
-    kept = KeptSnapshot.of(taken(1, labels={f"{PROGRAM_OF}m1": "registry.k8s.io/etcd:3.5.30-0", "team": "db"}))
+    kept = RollbackSnapshot.of(
+        taken(1, labels={f"{PROGRAM_LABEL_PREFIX}m1": "registry.k8s.io/etcd:3.5.30-0", "team": "db"})
+    )
 
     assert kept.programs == {"m1": "registry.k8s.io/etcd:3.5.30-0"}
 
 
-PROGRAM, DOWNGRADE, SNAPSHOT = WayName.OLD_PROGRAM, WayName.DOWNGRADE, WayName.SNAPSHOT
+PROGRAM, DOWNGRADE, SNAPSHOT = RollbackPathName.OLD_PROGRAM, RollbackPathName.DOWNGRADE, RollbackPathName.SNAPSHOT
 V35, V36, V37 = (3, 5), (3, 6), (3, 7)
 
 
-def member(name: str, server: Minor, cluster: Minor | None = None, *, target: Minor | None = None) -> MemberVersions:
+def member(
+    name: str, server: MinorVersion, cluster: MinorVersion | None = None, *, target: MinorVersion | None = None
+) -> MemberVersions:
     """Return a member; from 3.6 on its storage goes with the cluster."""
     cluster = cluster or server
     return MemberVersions(name, EtcdVersion(*server, 17), cluster, cluster if server >= V36 else None, target)
 
 
-def all_of(server: Minor, cluster: Minor | None = None, *, target: Minor | None = None) -> tuple[MemberVersions, ...]:
+def all_of(
+    server: MinorVersion, cluster: MinorVersion | None = None, *, target: MinorVersion | None = None
+) -> tuple[MemberVersions, ...]:
     return tuple(member(f"m{number}", server, cluster, target=target) for number in (1, 2, 3))
 
 
@@ -205,42 +221,54 @@ class Situation:
     """`open_ways` are those that lead to `target` without a snapshot; one that is kept is always a way."""
 
     name: str
-    stage: Stage
+    stage: UpgradeStage
     members: tuple[MemberVersions, ...]
-    target: Minor = V35
-    old: Minor | None = V35
-    open_ways: set[WayName] = field(default_factory=set)
+    target: MinorVersion = V35
+    old: MinorVersion | None = V35
+    open_ways: set[RollbackPathName] = field(default_factory=set)
     refusal: str | None = ""
 
-    def standing(self, kept: KeptSnapshot | None = None) -> Standing:
-        running = [each.server.minor_line for each in self.members if each.server is not None]
+    def standing(self, kept: RollbackSnapshot | None = None) -> RollbackFacts:
+        running = [each.server.major_minor for each in self.members if each.server is not None]
         told = [each.cluster for each in self.members if each.cluster is not None]
-        progress = Progress(self.members, self.stage, self.old, max(running, default=None), max(told, default=None))
-        return Standing(progress, self.target, platform_named("systemd"), MORNING, kept, self.refusal, 1000)
+        progress = UpgradeProgress(
+            self.members, self.stage, self.old, max(running, default=None), max(told, default=None)
+        )
+        return RollbackFacts(progress, self.target, get_platform("systemd"), MORNING, kept, self.refusal, 1000)
 
-    def ways(self, kept: KeptSnapshot | None = None) -> dict[WayName, Way]:
-        return {way.name: way for way in ways_back(self.standing(kept))}
+    def ways(self, kept: RollbackSnapshot | None = None) -> dict[RollbackPathName, RollbackPath]:
+        return {way.name: way for way in evaluate_rollback_paths(self.standing(kept))}
 
 
 ONE_DONE = (member("m1", V36, V35), member("m2", V35), member("m3", V35))
 ONE_BACK = (*all_of(V36, V35, target=V35)[:2], MemberVersions("m3", EtcdVersion(3, 5, 30)))
 SITUATIONS = [
-    Situation("one member runs 3.6", Stage.UNDER_WAY, ONE_DONE, open_ways={PROGRAM}),
-    Situation("that one does not start", Stage.SETTLED, (MemberVersions("m1"), *ONE_DONE[1:]), open_ways={PROGRAM}),
-    Situation("all run 3.6 since a moment", Stage.LAST_MOMENT, all_of(V36, V35), open_ways={PROGRAM}),
-    Situation("all run 3.6", Stage.SETTLED, all_of(V36), open_ways={DOWNGRADE}),
-    Situation("all run 3.6, and etcd was not asked", Stage.SETTLED, all_of(V36), open_ways={DOWNGRADE}, refusal=None),
-    Situation("all run 3.6, and etcd refuses", Stage.SETTLED, all_of(V36), refusal="etcdserver: cluster version …"),
-    Situation("all run 3.6, and one is down", Stage.SETTLED, (*all_of(V36)[:2], MemberVersions("m3"))),
-    Situation("all run 3.7", Stage.SETTLED, all_of(V37), target=V36, old=V36, open_ways={DOWNGRADE}),
-    Situation("two minors lie between", Stage.SETTLED, all_of(V37)),
-    Situation("all run 3.5, where a downgrade is a trap", Stage.SETTLED, all_of(V35), target=(3, 4), old=(3, 4)),
-    Situation("a downgrade begins", Stage.GOING_BACK, all_of(V36, target=V35)),
-    Situation("every member goes by it", Stage.GOING_BACK, all_of(V36, V35, target=V35), open_ways={PROGRAM}),
-    Situation("one is back, and tells no version of its cluster", Stage.GOING_BACK, ONE_BACK, open_ways={PROGRAM}),
-    Situation("a downgrade that leads elsewhere", Stage.GOING_BACK, all_of(V37, V36, target=V36), target=V35, old=V36),
-    Situation("all are back", Stage.SETTLED, all_of(V35), old=None),
-    Situation("nobody answers", Stage.UNKNOWN, (MemberVersions("m1"),), open_ways={PROGRAM}),
+    Situation("one member runs 3.6", UpgradeStage.IN_PROGRESS, ONE_DONE, open_ways={PROGRAM}),
+    Situation(
+        "that one does not start", UpgradeStage.SETTLED, (MemberVersions("m1"), *ONE_DONE[1:]), open_ways={PROGRAM}
+    ),
+    Situation("all run 3.6 since a moment", UpgradeStage.FINALIZING, all_of(V36, V35), open_ways={PROGRAM}),
+    Situation("all run 3.6", UpgradeStage.SETTLED, all_of(V36), open_ways={DOWNGRADE}),
+    Situation(
+        "all run 3.6, and etcd was not asked", UpgradeStage.SETTLED, all_of(V36), open_ways={DOWNGRADE}, refusal=None
+    ),
+    Situation(
+        "all run 3.6, and etcd refuses", UpgradeStage.SETTLED, all_of(V36), refusal="etcdserver: cluster version …"
+    ),
+    Situation("all run 3.6, and one is down", UpgradeStage.SETTLED, (*all_of(V36)[:2], MemberVersions("m3"))),
+    Situation("all run 3.7", UpgradeStage.SETTLED, all_of(V37), target=V36, old=V36, open_ways={DOWNGRADE}),
+    Situation("two minors lie between", UpgradeStage.SETTLED, all_of(V37)),
+    Situation("all run 3.5, where a downgrade is a trap", UpgradeStage.SETTLED, all_of(V35), target=(3, 4), old=(3, 4)),
+    Situation("a downgrade begins", UpgradeStage.DOWNGRADING, all_of(V36, target=V35)),
+    Situation("every member goes by it", UpgradeStage.DOWNGRADING, all_of(V36, V35, target=V35), open_ways={PROGRAM}),
+    Situation(
+        "one is back, and tells no version of its cluster", UpgradeStage.DOWNGRADING, ONE_BACK, open_ways={PROGRAM}
+    ),
+    Situation(
+        "a downgrade that leads elsewhere", UpgradeStage.DOWNGRADING, all_of(V37, V36, target=V36), target=V35, old=V36
+    ),
+    Situation("all are back", UpgradeStage.SETTLED, all_of(V35), old=None),
+    Situation("nobody answers", UpgradeStage.UNKNOWN, (MemberVersions("m1"),), open_ways={PROGRAM}),
 ]
 
 
@@ -249,11 +277,11 @@ def test_open_ways(situation: Situation) -> None:
     """As tried with real members. A snapshot from before leads back from everywhere, and changes no other way."""
     free, with_snapshot = situation.ways(), situation.ways(KEPT)
 
-    assert {name for name, way in free.items() if way.is_open} == situation.open_ways
-    assert {name for name, way in with_snapshot.items() if way.is_open} == situation.open_ways | {SNAPSHOT}
+    assert {name for name, way in free.items() if way.is_available} == situation.open_ways
+    assert {name for name, way in with_snapshot.items() if way.is_available} == situation.open_ways | {SNAPSHOT}
     for way in (*free.values(), *with_snapshot.values()):
-        assert bool(way.steps) is way.is_open
-        assert way.why
+        assert bool(way.steps) is way.is_available
+        assert way.reason
     # On 3.5 no member starts again after a downgrade was enabled, so not even a hint may be typed there.
     steps = [step for way in with_snapshot.values() for step in way.steps]
     assert any("downgrade enable" in step for step in steps) is (DOWNGRADE in situation.open_ways)
@@ -264,8 +292,8 @@ def test_downgrade_is_named_by_where_it_leads() -> None:
     """Whoever asks for another minor is not to believe that a downgrade to that one is enabled."""
     elsewhere = next(each for each in SITUATIONS if each.name == "a downgrade that leads elsewhere").ways()
 
-    assert "downgrade to 3.5" not in elsewhere[PROGRAM].why
-    assert "3.6" in elsewhere[DOWNGRADE].why
+    assert "downgrade to 3.5" not in elsewhere[PROGRAM].reason
+    assert "3.6" in elsewhere[DOWNGRADE].reason
 
 
 def test_member_that_does_not_start_gets_its_old_program_first() -> None:
@@ -283,6 +311,6 @@ def test_snapshot_says_what_it_loses_and_its_commands_go_back_to_its_moment() ->
     way = SITUATIONS[0].ways(kept)[SNAPSHOT]
     after = f"{KEPT.taken_at + timedelta(seconds=1):%Y-%m-%dT%H:%M:%SZ}"
 
-    assert "4h" in way.loses
-    assert "100 revisions" in way.loses
+    assert "4h" in way.data_loss
+    assert "100 revisions" in way.data_loss
     assert sum(step.endswith(f" --at {after} --roll-back") for step in way.steps) == 2

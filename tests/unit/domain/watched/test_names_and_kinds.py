@@ -14,10 +14,16 @@ import zstandard
 from hypothesis import example, given
 from hypothesis import strategies as st
 
-from etcd_dr.domain.backup_names import half_date_in_name, original_name, read_file_name, time_in_folders, time_in_name
-from etcd_dr.domain.watched.file_kind import HEAD_BYTES, TAIL_BYTES, FileFormat, FileKind, recognise
+from etcd_dr.domain.backup_names import (
+    normalize_file_name,
+    parse_backup_name,
+    partial_date_in_name,
+    time_in_folders,
+    time_in_name,
+)
+from etcd_dr.domain.external_backups.file_kind import HEAD_BYTES, TAIL_BYTES, FileFormat, FileKind, detect_file_kind
 from fakes.backup_files import zipped
-from fakes.catalogue import moment
+from fakes.catalog import moment
 from rows import rows
 
 ISO, UNIX = "2023-08-20T10:00:00Z", 1692525600
@@ -35,25 +41,25 @@ TOOLS = {
 
 @pytest.mark.parametrize("platform", TOOLS)
 def test_time_and_platform_are_read_from_the_names_of_known_tools(platform: str) -> None:
-    for facts in map(read_file_name, TOOLS[platform]):
-        assert (facts.platform, facts.taken_at, facts.unusable) == (platform, moment("2023-08-20 10:00"), "")
+    for facts in map(parse_backup_name, TOOLS[platform]):
+        assert (facts.platform, facts.taken_at, facts.unusable_reason) == (platform, moment("2023-08-20 10:00"), "")
 
 
 def test_details_that_a_name_carries_are_kept() -> None:
-    assert read_file_name(f"etcd-snapshot-ip-10-0-0-7-{UNIX}").node == "ip-10-0-0-7"
-    assert read_file_name(f"{GARDENER}.gz").last_revision == 30_009
-    assert "UTC" in read_file_name("snapshot_2023-08-20_100000.db").assumption
+    assert parse_backup_name(f"etcd-snapshot-ip-10-0-0-7-{UNIX}").node == "ip-10-0-0-7"
+    assert parse_backup_name(f"{GARDENER}.gz").last_revision == 30_009
+    assert "UTC" in parse_backup_name("snapshot_2023-08-20_100000.db").assumption
     for name in ("snapshot_2023-08-20_100000__POSSIBLY_DIRTY__.db", "a.db.part", f"etcd-snapshot-node-{UNIX}.part"):
-        assert (bool(read_file_name(name).warning), read_file_name(name).unusable) == (True, ""), name
+        assert (bool(parse_backup_name(name).warning), parse_backup_name(name).unusable_reason) == (True, ""), name
 
 
 def test_folder_tells_less_than_a_name() -> None:
     """It may be about something else, so what contradicts it counts more."""
-    in_folder, in_name = map(read_file_name, ("/backups/2023-08-20/etcd.db", "/2020-01-01/2023-08-20_100000.db"))
+    in_folder, in_name = map(parse_backup_name, ("/backups/2023-08-20/etcd.db", "/2020-01-01/2023-08-20_100000.db"))
 
-    assert (in_folder.taken_at, in_folder.is_rough) == (moment("2023-08-20"), True)
+    assert (in_folder.taken_at, in_folder.is_approximate) == (moment("2023-08-20"), True)
     assert "directory name" in in_folder.assumption
-    assert (in_name.taken_at, in_name.is_rough) == (moment("2023-08-20 10:00"), False)
+    assert (in_name.taken_at, in_name.is_approximate) == (moment("2023-08-20 10:00"), False)
 
 
 UNUSABLE = {
@@ -65,7 +71,7 @@ UNUSABLE = {
 
 @rows("names", UNUSABLE)
 def test_what_is_no_whole_snapshot_says_why_and_what_to_take_instead(names: list[str]) -> None:
-    assert all(facts.unusable and facts.advice for facts in map(read_file_name, names))
+    assert all(facts.unusable_reason and facts.advice for facts in map(parse_backup_name, names))
 
 
 EXACT = {
@@ -83,13 +89,13 @@ EXACT = {
 @rows("names", EXACT)
 def test_exact_time_is_read_however_the_name_travelled(names: list[str]) -> None:
     for found in map(time_in_name, names):
-        assert (found.moment, found.assumption) == (moment("2020-10-15 15:35:35"), "")
+        assert (found.timestamp, found.assumption) == (moment("2020-10-15 15:35:35"), "")
 
 
 def test_job_of_a_cron_job_is_named_by_its_minute() -> None:
     found = time_in_name("etcd-backup-26712935-x7k2p.db")
 
-    assert (found.moment, found.assumption) == (moment("2020-10-15 15:35"), "")
+    assert (found.timestamp, found.assumption) == (moment("2020-10-15 15:35"), "")
 
 
 ASSUMED = {
@@ -106,7 +112,7 @@ ASSUMED = {
 @rows("names, is_day", ASSUMED)
 def test_time_without_a_zone_is_read_as_utc_and_said_to_be(names: list[str], is_day: bool) -> None:
     for found in map(time_in_name, names):
-        assert (found.moment, found.is_day) == (moment("2024-01-31" if is_day else "2024-01-31 03:00"), is_day)
+        assert (found.timestamp, found.is_date_only) == (moment("2024-01-31" if is_day else "2024-01-31 03:00"), is_day)
         assert "UTC" in found.assumption
 
 
@@ -123,7 +129,7 @@ NO_TIMES = {
 @rows("names", NO_TIMES)
 def test_other_numbers_are_no_time(names: list[str]) -> None:
     """A guess would move a backup in history."""
-    assert [name for name in names if time_in_name(name) or read_file_name(name).taken_at] == []
+    assert [name for name in names if time_in_name(name) or parse_backup_name(name).taken_at] == []
 
 
 @pytest.mark.parametrize(
@@ -143,16 +149,16 @@ def test_other_numbers_are_no_time(names: list[str]) -> None:
 )
 def test_half_a_date_allows_some_days(name: str, allowed: list[str], refused: str) -> None:
     """So that the date of a copy can be told from that of the backup."""
-    half = half_date_in_name(name)
+    half = partial_date_in_name(name)
 
-    assert all(half.allows(moment(day)) for day in allowed)
-    assert not half.allows(moment(refused))
+    assert all(half.matches(moment(day)) for day in allowed)
+    assert not half.matches(moment(refused))
 
 
 def test_other_names_tell_no_half_date() -> None:
     """A script that saves the same name each night must not be asked."""
     for name in ("backup", "ip-10-12-16-20", "etcd-v20.10.17", "node-2379", "mon1", "sunrise", "may-be"):
-        assert half_date_in_name(f"{name}.db") is None, name
+        assert partial_date_in_name(f"{name}.db") is None, name
 
 
 FOLDERS = {
@@ -172,31 +178,31 @@ FOLDERS = {
 def test_folders_tell_a_time(path: str, taken_at: str | None) -> None:
     found = time_in_folders(path.split("/") if path else [])
 
-    assert (found and found.moment) == (taken_at and moment(taken_at))
+    assert (found and found.timestamp) == (taken_at and moment(taken_at))
 
 
 def test_marks_of_copies_are_taken_off() -> None:
     """Browsers, Windows, macOS and GNOME each have their own."""
     marked = [f"a{mark}.db" for mark in (" (1)", "(1)", " - Copy", " - Copy (2)", " copy 2", " (copy)")]
 
-    assert set(map(original_name, [*marked, "Copy of a.db", "a.db (1)"])) == {"a.db"}
+    assert set(map(normalize_file_name, [*marked, "Copy of a.db", "a.db (1)"])) == {"a.db"}
 
 
 @given(st.sampled_from(["", "20", "Full-", "Incr-", "etcd-snapshot-"]), st.text("0123459T:.Z_ +%-/a²年\0", max_size=60))
 def test_no_name_makes_the_reading_fail(beginning: str, rest: str) -> None:
     name = beginning + rest
-    read_file_name(name)
-    read_file_name(f"{name}.snap")
+    parse_backup_name(name)
+    parse_backup_name(f"{name}.snap")
     time_in_name(name)
     time_in_folders([name, name])
-    half_date_in_name(name)
+    partial_date_in_name(name)
 
 
 PAGE = 4096
 
 
 def recognised(body: bytes) -> FileKind:
-    return recognise(head=body[:HEAD_BYTES], tail=body[-TAIL_BYTES:], size_bytes=len(body))
+    return detect_file_kind(head=body[:HEAD_BYTES], tail=body[-TAIL_BYTES:], size_bytes=len(body))
 
 
 def meta_page(number: int, page_size: int = PAGE) -> bytes:
@@ -225,7 +231,7 @@ def test_first_page_alone_does_not_decide() -> None:
 def test_a_database_that_was_cut_off_is_named_as_that(cut: int) -> None:
     kind = recognised((database() + bytes(32))[:-cut])
 
-    assert kind.format is FileFormat.CUT_DATABASE
+    assert kind.format is FileFormat.TRUNCATED_DATABASE
     assert kind.is_database
     assert kind.advice
 
@@ -313,4 +319,4 @@ def test_binary_file_that_was_copied_as_text_is_named_as_that(body: bytes) -> No
 @example(b"\x00" * 16 + struct.pack("<II", 0xED0CDAED, 2), 24)
 @example(b"\xc3", 1)
 def test_any_bytes_have_an_answer(head: bytes, more: int) -> None:
-    assert recognise(head=head, tail=head, size_bytes=len(head) + more).description
+    assert detect_file_kind(head=head, tail=head, size_bytes=len(head) + more).description

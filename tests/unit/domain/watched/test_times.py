@@ -8,43 +8,45 @@ from pathlib import Path
 
 import pytest
 
-from etcd_dr.domain.backup_names import NameFacts, half_date_in_name
-from etcd_dr.domain.protobuf import encoded_field as field
-from etcd_dr.domain.snapshots.catalogue import Catalogue
-from etcd_dr.domain.snapshots.manifest import TopologyMember, WatchedFile
+from etcd_dr.domain.backup_names import ParsedBackupName, partial_date_in_name
+from etcd_dr.domain.external_backups.imported_time import ImportTimeEvidence, determine_imported_time
+from etcd_dr.domain.external_backups.ledger import estimate_backup_interval, group_backups_by_cluster
+from etcd_dr.domain.external_backups.scan_plan import ListedBackupFile, plan_backup_scan
+from etcd_dr.domain.protobuf import encode_field as field
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation, TopologyMember
 from etcd_dr.domain.snapshots.snapshot import Snapshot
-from etcd_dr.domain.watched.files import clusters_in, learned_interval
-from etcd_dr.domain.watched.imported_time import TimeClues, imported_time
-from etcd_dr.domain.watched.scan_plan import FoundFile, survey
 from etcd_dr.errors import SnapshotDamaged, TimeUnknown
-from etcd_dr.workflows.watched.import_file import newest_time_in
-from fakes.catalogue import catalogue_of, moment, snapshot
+from etcd_dr.workflows.external_backups.import_file import newest_time_in
+from fakes.catalog import catalog_of, moment, snapshot
 from fakes.etcd_database import EtcdDatabase
 from rows import rows
 
 NOW = moment("2026-08-20 12:00")
-EXACT = NameFacts(taken_at=moment("2023-08-20 10:00"))
-ASSUMED = NameFacts(taken_at=moment("2023-08-20 10:00"), assumption="the node's time zone is UTC")
-FOLDER = NameFacts(
-    taken_at=moment("2026-08-20"), assumption="the directory name contains the backup date", is_rough=True
+EXACT = ParsedBackupName(taken_at=moment("2023-08-20 10:00"))
+ASSUMED = ParsedBackupName(taken_at=moment("2023-08-20 10:00"), assumption="the node's time zone is UTC")
+FOLDER = ParsedBackupName(
+    taken_at=moment("2026-08-20"), assumption="the directory name contains the backup date", is_approximate=True
 )
-SILENT, HALF = NameFacts(), NameFacts(half_date=half_date_in_name("etcd-04-05-2024.db"))
+SILENT, HALF = ParsedBackupName(), ParsedBackupName(partial_date=partial_date_in_name("etcd-04-05-2024.db"))
 AHEAD, MAY = NOW + timedelta(seconds=1), moment("2024-05-04 03:00")
 WRITTEN = moment("2023-08-20 09:59")
 CHANGED = moment("2026-08-20 11:59")
 
 
-def clues(name: NameFacts = SILENT, database: datetime | None = None, changed_at: datetime = CHANGED) -> TimeClues:
+def clues(
+    name: ParsedBackupName = SILENT, database: datetime | None = None, changed_at: datetime = CHANGED
+) -> ImportTimeEvidence:
     """Return what is known of a file of revision 100."""
-    return TimeClues(None, name, database, changed_at, 100)
+    return ImportTimeEvidence(None, name, database, changed_at, 100)
 
 
-def known(revisions: dict[str, int]) -> Catalogue:
-    return catalogue_of(*(snapshot(at, revision=revision) for at, revision in revisions.items()))
+def known(revisions: dict[str, int]) -> Catalog:
+    return catalog_of(*(snapshot(at, revision=revision) for at, revision in revisions.items()))
 
 
 TIMES = {
-    "what is said goes first": (TimeClues(MAY, EXACT, WRITTEN, CHANGED, 100), {}, MAY, "option"),
+    "what is said goes first": (ImportTimeEvidence(MAY, EXACT, WRITTEN, CHANGED, 100), {}, MAY, "option"),
     "then an exact name": (clues(EXACT, WRITTEN), {}, EXACT.taken_at, "name"),
     "the database before an assumption": (clues(ASSUMED, WRITTEN), {}, WRITTEN, "database"),
     "the database before the file": (clues(SILENT, WRITTEN), {}, WRITTEN, "database"),
@@ -54,19 +56,24 @@ TIMES = {
     "the file, where half a date agrees": (clues(HALF, changed_at=MAY), {}, MAY, "file"),
     "the file of a nightly script": (clues(), {"2026-08-19 03:00": 90, "2026-08-20 03:00": 100}, CHANGED, "file"),
     "a name, though a cluster began anew": (clues(EXACT, WRITTEN), {"2020-08-18": 900}, EXACT.taken_at, "name"),
-    "no name from the far future": (clues(NameFacts(taken_at=moment("2036-01-01")), WRITTEN), {}, WRITTEN, "database"),
-    "what is said is not ahead": (TimeClues(AHEAD, EXACT, WRITTEN, CHANGED, 100), {}, NOW, "present"),
-    "a name is not ahead": (clues(NameFacts(taken_at=AHEAD), WRITTEN), {}, NOW, "present"),
+    "no name from the far future": (
+        clues(ParsedBackupName(taken_at=moment("2036-01-01")), WRITTEN),
+        {},
+        WRITTEN,
+        "database",
+    ),
+    "what is said is not ahead": (ImportTimeEvidence(AHEAD, EXACT, WRITTEN, CHANGED, 100), {}, NOW, "present"),
+    "a name is not ahead": (clues(ParsedBackupName(taken_at=AHEAD), WRITTEN), {}, NOW, "present"),
     "a file is not ahead": (clues(changed_at=AHEAD), {}, NOW, "present"),
 }
 
 
 @rows("told, stored, taken_at, origin", TIMES)
-def test_best_clue_counts(told: TimeClues, stored: dict[str, int], taken_at: datetime, origin: str) -> None:
+def test_best_clue_counts(told: ImportTimeEvidence, stored: dict[str, int], taken_at: datetime, origin: str) -> None:
     """With its origin for the manifest, and a word about it unless it is exact."""
-    time = imported_time(told, known(stored), now=NOW)
+    time = determine_imported_time(told, known(stored), now=NOW)
 
-    assert (time.moment, time.origin) == (taken_at, origin)
+    assert (time.taken_at, time.origin) == (taken_at, origin)
     assert bool(time.warnings) == (origin not in ("option", "name") or bool(told.name.assumption))
     assert origin != "present" or "future" in time.warnings[-1]
 
@@ -80,25 +87,25 @@ CONTRADICTED = {
 
 
 @rows("name, stored, words", CONTRADICTED)
-def test_date_that_is_contradicted_is_refused(name: NameFacts, stored: dict[str, int], words: str) -> None:
+def test_date_that_is_contradicted_is_refused(name: ParsedBackupName, stored: dict[str, int], words: str) -> None:
     """An older state with a newer date would be fetched as the latest, and the true newest one pruned."""
-    catalogue = known(stored)
+    catalog = known(stored)
 
     with pytest.raises(TimeUnknown, match=words) as caught:
-        imported_time(clues(name), catalogue, now=NOW)
+        determine_imported_time(clues(name), catalog, now=NOW)
 
-    assert all(caught.value.context["snapshot_id"] == str(each.id) for each in catalogue.snapshots)
+    assert all(caught.value.context["snapshot_id"] == str(each.id) for each in catalog.snapshots)
 
 
 @pytest.mark.parametrize("name", [replace(ASSUMED, taken_at=FOLDER.taken_at), FOLDER], ids=["zone", "day"])
-def test_a_time_that_may_be_a_day_off_goes_where_the_revision_says(name: NameFacts) -> None:
+def test_a_time_that_may_be_a_day_off_goes_where_the_revision_says(name: ParsedBackupName) -> None:
     """A script in Tokyo writes 03:00, nine hours before UTC comes to it."""
-    catalogue = known({"2026-08-19 22:00": 90, "2026-08-19 23:00": 900})
+    catalog = known({"2026-08-19 22:00": 90, "2026-08-19 23:00": 900})
 
-    time = imported_time(clues(name), catalogue, now=NOW)
+    time = determine_imported_time(clues(name), catalog, now=NOW)
 
-    assert (time.moment, time.origin) == (moment("2026-08-19 22:59:59"), "name")
-    assert str(catalogue.snapshots[1].id) in time.warnings[0]
+    assert (time.taken_at, time.origin) == (moment("2026-08-19 22:59:59"), "name")
+    assert str(catalog.snapshots[1].id) in time.warnings[0]
 
 
 def member(member_id: str = "1", name: str = "m1", url: str = "https://10.0.0.1:2380") -> TopologyMember:
@@ -112,18 +119,18 @@ def having(*topology: TopologyMember) -> Snapshot:
 
 def test_one_shared_mark_is_enough_to_belong() -> None:
     """A recovery gives new ids and leaves names or addresses; a move changes addresses and leaves names."""
-    catalogue = catalogue_of(having(member(), member("5", "", "https://10.0.0.5:2380")))
+    catalog = catalog_of(having(member(), member("5", "", "https://10.0.0.5:2380")))
     sharing = [member(), member("1", "z", "https://z:2380"), member("2", "m1", "https://z:2380"), member("2", "z")]
     strangers = [member("2", "z", "https://z:2380"), member("2", "", "https://z:2380")]
 
-    assert [each for each in (*sharing, *strangers) if catalogue.knows_none_of((each,))] == strangers
+    assert [each for each in (*sharing, *strangers) if catalog.shares_no_member_with((each,))] == strangers
 
 
 def test_where_nothing_is_known_nobody_is_a_stranger() -> None:
     """The first import of a cluster, and a file without members."""
-    assert not catalogue_of().knows_none_of((member(),))
-    assert not catalogue_of(having()).knows_none_of((member(),))
-    assert not catalogue_of(having(member())).knows_none_of(())
+    assert not catalog_of().shares_no_member_with((member(),))
+    assert not catalog_of(having()).shares_no_member_with((member(),))
+    assert not catalog_of(having(member())).shares_no_member_with(())
 
 
 TAKEN = moment("2020-10-15 15:35:35")
@@ -199,9 +206,9 @@ HOUR = timedelta(hours=1)
 def watched(name: str, *, hours_ago: int, member: str = "srv-1") -> Snapshot:
     """A good backup of a cluster with one member."""
     found = snapshot(NOW - hours_ago * HOUR)
-    file = WatchedFile(store="s3://theirs/", name=name, size_bytes=9, modified_at=found.taken_at)
+    file = ExternalBackupLocation(store="s3://theirs/", name=name, size_bytes=9, modified_at=found.taken_at)
     own = TopologyMember(id=f"{ord(member[0]):016x}", name=member, peer_urls=(f"https://{member}:1",), client_urls=())
-    return Snapshot.of(found.manifest.replace(watched=file, topology=(own,)), found.proofs)
+    return Snapshot.of(found.manifest.replace(watched=file, topology=(own,)), found.verifications)
 
 
 @pytest.mark.parametrize(
@@ -210,7 +217,7 @@ def watched(name: str, *, hours_ago: int, member: str = "srv-1") -> Snapshot:
 )
 def test_day_in_a_name_goes_with_the_hour_at_which_the_file_was_written(name: str, hour: int) -> None:
     """`etcd-$(date +%F).db` is not as old as its midnight, unless it is a copy; none is younger than its file."""
-    assert FoundFile(name, 9, moment("2026-08-20 03:00")).taken_at.hour == hour
+    assert ListedBackupFile(name, 9, moment("2026-08-20 03:00")).taken_at.hour == hour
 
 
 @pytest.mark.parametrize("hours_ahead", [-8, -2.5, 0, 1, 5.5, 13.75])
@@ -230,9 +237,9 @@ def test_evening_in_america_is_of_its_day(name: str, is_copy: bool) -> None:
     """21:00 in Los Angeles is the next day in UTC, and that backup is no day old, unless all were copied at once."""
     days = [moment("2026-08-30 00:00") + 24 * HOUR * each for each in range(4)]
     dates = [(days[-1] if is_copy else day) + 29 * HOUR for day in days]
-    files = [FoundFile(name.format(day), 9, date) for day, date in zip(days, dates, strict=True)]
+    files = [ListedBackupFile(name.format(day), 9, date) for day, date in zip(days, dates, strict=True)]
 
-    found = survey(files, known=(), strange=(), newest=99, now=None).to_read[::-1]
+    found = plan_backup_scan(files, read_tokens=(), skipped_tokens=(), newest=99, now=None).to_read[::-1]
 
     assert [file.taken_at for file in found] == (days if is_copy else dates)
 
@@ -255,17 +262,20 @@ def test_single_file_that_was_copied_keeps_the_clock_of_its_neighbours() -> None
 
 def taken(named: list[datetime], dates: list[datetime]) -> list[datetime]:
     """Return when files were taken whose names have a date and a time without a zone."""
-    files = [FoundFile(f"etcd-{at:%Y-%m-%d_%H%M}.db", 9, date) for at, date in zip(named, dates, strict=True)]
-    found = {file.name: file.taken_at for file in survey(files, known=(), strange=(), newest=99, now=None).to_read}
+    files = [ListedBackupFile(f"etcd-{at:%Y-%m-%d_%H%M}.db", 9, date) for at, date in zip(named, dates, strict=True)]
+    found = {
+        file.name: file.taken_at
+        for file in plan_backup_scan(files, read_tokens=(), skipped_tokens=(), newest=99, now=None).to_read
+    }
     return [found[file.name] for file in files]
 
 
 def test_what_others_write_every_minute_hides_no_backup() -> None:
     """Names that say nothing have a limit of their own."""
-    others = [FoundFile(f"orders/{minute}", 9, NOW - minute * HOUR / 60) for minute in range(30)]
-    backups = [FoundFile(f"etcd/{day}", 9, NOW - day * 24 * HOUR) for day in range(1, 5)]
+    others = [ListedBackupFile(f"orders/{minute}", 9, NOW - minute * HOUR / 60) for minute in range(30)]
+    backups = [ListedBackupFile(f"etcd/{day}", 9, NOW - day * 24 * HOUR) for day in range(1, 5)]
 
-    found = survey([*others, *backups], known=(), strange=(), newest=3, now=None)
+    found = plan_backup_scan([*others, *backups], read_tokens=(), skipped_tokens=(), newest=3, now=None)
 
     assert [file.name for file in found.to_read] == ["orders/0", "orders/1", "orders/2", "etcd/1", "etcd/2", "etcd/3"]
     assert found.beyond_limit == 28
@@ -275,7 +285,7 @@ def test_one_short_gap_makes_no_hourly_job() -> None:
     """Of two gaps the longer one is what can be expected."""
     files = [watched(f"{hours}.db", hours_ago=hours) for hours in (25, 24, 0)]
 
-    assert learned_interval(Catalogue("edge", tuple(files)), None) == 24 * HOUR
+    assert estimate_backup_interval(Catalog("edge", tuple(files)), None) == 24 * HOUR
 
 
 def test_clusters_of_one_place_are_told_by_their_files() -> None:
@@ -286,6 +296,6 @@ def test_clusters_of_one_place_are_told_by_their_files() -> None:
         for kind in ("events", "main")
     ]
 
-    found = clusters_in(Catalogue("edge", tuple(files)))
+    found = group_backups_by_cluster(Catalog("edge", tuple(files)))
 
     assert [(*each.members, each.files) for each in found] == [("main", "backups/main/"), ("events", "backups/events/")]

@@ -12,18 +12,18 @@ from threading import Event
 
 import pytest
 
-from etcd_dr.domain.changes.payload import PayloadWriter, cut
+from etcd_dr.domain.changes.payload import PayloadWriter, parse_payload
 from etcd_dr.domain.changes.recording import RecordedEnd
 from etcd_dr.domain.layout import SnapshotId
-from etcd_dr.domain.snapshots.manifest import ComparedChanges, LateTime
+from etcd_dr.domain.snapshots.manifest import ComparedChanges, LatePeriod
 from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import LocalStorageFull, RevisionUnavailable, StoreDenied, StoreUnreachable
 from etcd_dr.ports.etcd import ChangeFeed
 from etcd_dr.workflows.changes import record
 from etcd_dr.workflows.changes.compare import ChangeDigests
-from etcd_dr.workflows.changes.read import read_change_log, read_first_line, read_segment
+from etcd_dr.workflows.changes.read import read_change_log, read_segment, read_segment_header
 from etcd_dr.workflows.changes.record import ChangeRecorder, FeedReader
-from etcd_dr.workflows.changes.store import Recorded, StretchWriter
+from etcd_dr.workflows.changes.store import RecordedBatch, RecordingWriter
 from etcd_dr.workflows.snapshots.attempt import SnapshotHooks
 from fakes.change_feed import FakeChangeFeeds
 from fakes.clock import MORNING
@@ -54,14 +54,14 @@ class RecorderWorld(World):
         self.receive(is_new=True)
 
     def follow(self) -> AbstractContextManager[ChangeFeed]:
-        return self.feeds.follow(self.feeds.cluster.endpoints[0], since=self.recorder.end.revision, deadline=1)
+        return self.feeds.open_feed(self.feeds.cluster.endpoints[0], since=self.recorder.end.revision, deadline=1)
 
     def receive(self, *, is_new: bool = False) -> None:
         """Let what was written come, over an open feed or over a new one."""
         with self.follow() as feed:
             if is_new:
-                self.recorder.begin(feed.opened, at=self.clock.now(), overlaps=True)
-            self.recorder.take_in(next(iter(feed)))
+                self.recorder.on_watch_opened(feed.initial_position, at=self.clock.now(), overlaps=True)
+            self.recorder.add_changes(next(iter(feed)))
 
     def see(self, *writes: tuple[bytes, bytes | None], after: int = 0, lease: int = 0) -> None:
         """Write one revision so many seconds later, and receive it."""
@@ -69,24 +69,24 @@ class RecorderWorld(World):
         self.feeds.cluster.commit(*writes or [(KEY, b"1")], lease=lease)
         self.receive()
 
-    def pieces(self) -> list[Recorded]:
-        self.recorder.end_piece()
+    def pieces(self) -> list[RecordedBatch]:
+        self.recorder.finish_batch()
         pieces = []
-        while (piece := self.recorder.piece) is not None:
+        while (piece := self.recorder.next_batch) is not None:
             pieces.append(piece)
-            self.recorder.drop_piece()
+            self.recorder.drop_batch()
         return pieces
 
     @cached_property
-    def writer(self) -> StretchWriter:
-        return StretchWriter(self.scratch, stretch=STRETCH)
+    def writer(self) -> RecordingWriter:
+        return RecordingWriter(self.scratch, base_snapshot_id=STRETCH)
 
     def add(self, seconds: int = 10, *, pause: int = 0) -> int:
         """Give the writer a piece with the next revision, and return its size."""
         revision, since = self.added[0] + 1, self.added[1] + pause * SECOND
         until, payload = since + seconds * SECOND, PayloadWriter()
-        payload.revision([message(_2=message(_1="/a", _3=revision))], received_ms=int(until.timestamp() * 1000))
-        self.writer.add(Recorded(revision, revision, since, until, 1, payload.payload(), "cdf8"))
+        payload.add_revision([message(_2=message(_1="/a", _3=revision))], received_ms=int(until.timestamp() * 1000))
+        self.writer.add(RecordedBatch(revision, revision, since, until, 1, payload.payload(), "cdf8"))
         self.added = revision, until
         return len(payload.payload())
 
@@ -106,7 +106,7 @@ class RecorderWorld(World):
     def digest(self, **limits: int) -> int:
         """Begin to note what is recorded, as a process does that takes over, and return the revision."""
         self.digests = ChangeDigests(self.directory, **limits)
-        self.digests.begin(self.base.id, after=self.database.revision)
+        self.digests.reset(self.base.id, after=self.database.revision)
         return self.database.revision
 
     def write(self, *keys: bytes, deletes: bool = False, recorded_value: bytes = b"as it is") -> None:
@@ -116,8 +116,8 @@ class RecorderWorld(World):
             at = self.database.delete(key) if deletes else self.database.put(key, b"as it is")
             record = self.database.records[-1].stored
             event = message(_1=[1] * deletes, _2=record.replace(b"as it is", recorded_value))
-            payload.revision([event], received_ms=at)
-        self.digests.take_in(payload.payload(), first)
+            payload.add_revision([event], received_ms=at)
+        self.digests.add_payload(payload.payload(), first)
 
     def compared(self) -> ComparedChanges:
         self.share(self.database)
@@ -132,7 +132,7 @@ def world(tmp_path: Path) -> Iterator[RecorderWorld]:
     world.writer.close()
 
 
-def spans(pieces: list[Recorded]) -> list[tuple[float, ...]]:
+def spans(pieces: list[RecordedBatch]) -> list[tuple[float, ...]]:
     """Return the first and last revision of each piece, its changes, and its seconds since the recorder began."""
     seconds = [((each.since - MORNING) / SECOND, (each.until - MORNING) / SECOND) for each in pieces]
     return [(each.first, each.last, each.changes, *times) for each, times in zip(pieces, seconds, strict=True)]
@@ -145,7 +145,7 @@ def test_a_piece_has_what_came_since_the_last_one(world: RecorderWorld) -> None:
     [second] = world.pieces()
 
     assert spans([first, second]) == [(3, 3, 2, 0, 5), (4, 4, 1, 5, 10)]
-    assert [each.is_deletion for each in cut(second.payload, 4)] == [True]
+    assert [each.is_deletion for each in parse_payload(second.payload, 4)] == [True]
 
 
 def test_what_was_missed_carries_the_moment_at_which_the_feed_was_opened(world: RecorderWorld) -> None:
@@ -156,14 +156,14 @@ def test_what_was_missed_carries_the_moment_at_which_the_feed_was_opened(world: 
     pieces = bend(world, "clock.advance 60; receive is_new=True").pieces()
 
     assert spans(pieces) == [(3, 3, 1, 0, 5), (4, 4, 1, 65, 65)]
-    assert [each.at for each in cut(pieces[1].payload, 4)] == [MORNING + 65 * SECOND]
+    assert [each.at for each in parse_payload(pieces[1].payload, 4)] == [MORNING + 65 * SECOND]
 
 
 def test_a_clock_that_is_set_back_stands_still_for_the_log(world: RecorderWorld) -> None:
     [piece] = bend(world, "see after=5; see after=-3600").pieces()
 
     assert spans([piece]) == [(3, 4, 2, 0, 5)]
-    assert {each.at for each in cut(piece.payload, 3)} == {MORNING + 5 * SECOND}
+    assert {each.at for each in parse_payload(piece.payload, 3)} == {MORNING + 5 * SECOND}
 
 
 def test_a_quiet_time_is_known_when_the_cluster_was_asked(world: RecorderWorld) -> None:
@@ -171,7 +171,7 @@ def test_a_quiet_time_is_known_when_the_cluster_was_asked(world: RecorderWorld) 
     for said in ([(3, 2, 0, 0, 60)], []):
         world.clock.advance(60)
         with world.follow() as feed:
-            world.recorder.note_position(feed.position(deadline=1), asked_at=world.clock.now())
+            world.recorder.record_position(feed.position(deadline=1), queried_at=world.clock.now())
 
         assert spans(world.pieces()) == said
         world.feeds.cluster.commit((KEY, b"1"))
@@ -199,7 +199,7 @@ def test_another_history_is_refused(world: RecorderWorld, key: bytes, cluster: d
 
 def test_a_piece_ends_before_it_is_large(world: RecorderWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     """Never within a revision: one that is larger by itself is a piece of its own."""
-    monkeypatch.setattr(record, "MOST_BYTES", 1000)
+    monkeypatch.setattr(record, "MAX_BATCH_BYTES", 1000)
     for size in (400, 400, 400, 3000, 10):
         world.feeds.cluster.commit((KEY, bytes(size)))
 
@@ -210,23 +210,23 @@ def test_each_lease_is_asked_for_once_and_stands_before_its_changes(world: Recor
     bend(world, "see lease=7; see lease=7")
 
     assert (world.recorder.next_lease(), world.recorder.next_lease()) == (7, None)
-    world.recorder.note_lease(7, 600)
-    assert [cut(piece.payload, 3).leases for piece in world.pieces()] == [{7: 600}]
+    world.recorder.record_lease(7, 600)
+    assert [parse_payload(piece.payload, 3).leases for piece in world.pieces()] == [{7: 600}]
 
 
 def test_a_slow_disk_ends_the_feed_and_fills_no_memory(world: RecorderWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     """The member still has what comes next."""
-    monkeypatch.setattr(record, "MOST_BYTES", 1000)
-    monkeypatch.setattr(record, "MOST_IN_MEMORY", 3000)
-    is_cancelled, stored = Event(), list[Recorded]()
+    monkeypatch.setattr(record, "MAX_BATCH_BYTES", 1000)
+    monkeypatch.setattr(record, "MAX_BUFFERED_BYTES", 3000)
+    is_cancelled, stored = Event(), list[RecordedBatch]()
     for _ in range(9):
         world.feeds.cluster.commit((KEY, bytes(900)))
 
-    def put(piece: Recorded) -> None:
+    def put(piece: RecordedBatch) -> None:
         assert is_cancelled.wait(60)
         stored.append(piece)
 
-    reader = FeedReader(world.recorder, world.clock, SECOND, put=put, goes_on=lambda: True, wake=Event())
+    reader = FeedReader(world.recorder, world.clock, SECOND, on_batch=put, should_continue=lambda: True, wake=Event())
     with world.follow() as feed:
         cancel = feed.cancel
         monkeypatch.setattr(feed, "cancel", lambda: (cancel(), is_cancelled.set()))
@@ -241,7 +241,7 @@ def test_neighbours_grow_together_after_ten_minutes(world: RecorderWorld, refusa
     if refusals:
         world.store.fail("delete", StoreDenied("no"), times=refusals)
 
-    assert (bend(world, "add 120").put(), world.writer.waiting_bytes) == ("11-14 15-15", 0)
+    assert (bend(world, "add 120").put(), world.writer.pending_bytes) == ("11-14 15-15", 0)
     assert len([key for key in world.store.keys if "/changes/" in key]) == objects
 
 
@@ -251,7 +251,7 @@ def test_what_waited_for_the_store_becomes_one_segment(world: RecorderWorld) -> 
     with pytest.raises(StoreUnreachable):
         bend(world, "add; add; add; put")
 
-    assert (world.writer.waiting_bytes > 0, world.put()) == (True, "11-13")
+    assert (world.writer.pending_bytes > 0, world.put()) == (True, "11-13")
 
 
 def test_the_one_after_a_lost_answer_names_what_is_stored(world: RecorderWorld) -> None:
@@ -262,7 +262,7 @@ def test_the_one_after_a_lost_answer_names_what_is_stored(world: RecorderWorld) 
 
     [first, second] = read_change_log(bend(world, "put; add; put").archive).spans[0].segments
 
-    assert read_first_line(world.archive, second)[0].previous == read_first_line(world.archive, first)[1]
+    assert read_segment_header(world.archive, second)[0].previous == read_segment_header(world.archive, first)[1]
 
 
 def test_a_piece_that_a_full_disk_cut_off_is_added_again(world: RecorderWorld) -> None:
@@ -286,7 +286,7 @@ def test_nothing_grows_over_a_time_that_nobody_saw_and_nothing_is_left_on_disk(w
 def test_nothing_is_stored_until_there_is_a_snapshot_to_go_behind(world: RecorderWorld) -> None:
     assert bend(world, "writer.stretch=None; add").put() == ""
 
-    world.writer.begin(STRETCH, previous=None)
+    world.writer.set_base(STRETCH, previous=None)
 
     assert world.put() == "11-11"
 
@@ -305,7 +305,12 @@ def test_a_log_agrees_with_the_snapshot_behind_it_whatever_was_compacted(world: 
 
     assert (first.agrees, first.detail, first.stretch) == (True, "", str(world.base.id))
     assert (first.after, first.up_to, first.records) == (begun, begun + 7, 3)
-    assert (second.agrees, second.after, second.records, world.digests.begin_anew_behind) == (True, begun + 7, 1, None)
+    assert (second.agrees, second.after, second.records, world.digests.mismatched_snapshot) == (
+        True,
+        begun + 7,
+        1,
+        None,
+    )
 
 
 def test_a_record_that_differs_is_told_at_once(world: RecorderWorld) -> None:
@@ -318,13 +323,13 @@ def test_a_record_that_differs_is_told_at_once(world: RecorderWorld) -> None:
     compared, snapshot = world.compared(), world.outcome.snapshot
 
     assert (compared.agrees, f"revision {world.database.revision}" in compared.detail) == (False, True)
-    assert (snapshot.is_proven, world.digests.begin_anew_behind) == (True, snapshot)
+    assert (snapshot.is_verified, world.digests.mismatched_snapshot) == (True, snapshot)
     assert "changes.differ" in world.events.names
     assert any("Recording restarts" in warning for warning in world.outcome.warnings)
 
-    world.digests.begin(snapshot.id, after=world.database.revision)
+    world.digests.reset(snapshot.id, after=world.database.revision)
     world.write(LEASE)
-    assert (world.digests.begin_anew_behind, world.compared().agrees) == (None, True)
+    assert (world.digests.mismatched_snapshot, world.compared().agrees) == (None, True)
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])
@@ -358,14 +363,14 @@ def test_a_replica_that_takes_over_claims_only_what_it_recorded(world: RecorderW
     world.write(LEASE)
     assert world.compared().after == taken_over_at
 
-    world.digests.take_in(b"\xff\xff", world.database.put(LEASE, b""))
+    world.digests.add_payload(b"\xff\xff", world.database.put(LEASE, b""))
     world.write(LEASE)
     assert world.compared().after == world.database.revision - 1
 
 
 def test_many_changes_wait_on_disk_up_to_a_limit(world: RecorderWorld) -> None:
     """The oldest ones are forgotten, and the manifest says from where on was compared."""
-    world.digest(most_changes=8, in_memory=4)
+    world.digest(max_changes=8, max_in_memory=4)
     for _ in range(9):
         world.write(LEASE, KEY)
 
@@ -378,7 +383,7 @@ def test_a_snapshot_tells_once_when_the_store_was_behind(world: RecorderWorld) -
     """What waited meanwhile comes in several pieces, and a store that is as slow as ever is not behind."""
     world.digest()
     for after, stored in ((0, 11), (10, 22), (20, 400), (200, 402), (390, 404), (404, 414)):
-        world.digests.stored(MORNING + after * SECOND, at=MORNING + stored * SECOND)
+        world.digests.record_upload(MORNING + after * SECOND, at=MORNING + stored * SECOND)
 
-    assert world.compared().late == (LateTime(since=MORNING + 20 * SECOND, until=MORNING + 402 * SECOND),)
+    assert world.compared().late == (LatePeriod(since=MORNING + 20 * SECOND, until=MORNING + 402 * SECOND),)
     assert world.compared().late == ()

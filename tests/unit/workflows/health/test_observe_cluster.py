@@ -31,7 +31,7 @@ def test_every_question_of_a_healthy_member_is_answered_and_no_hash_is_asked_for
             each.is_known for each in (e.status, e.status_again, e.members, e.quorum_read, e.alarms, e.http.metrics)
         )
     assert {p.url for p in seen.peer_certificates} == {m.row.peer_urls[0] for m in world.cluster.members}
-    assert seen.own_certificates.is_known
+    assert seen.local_certificates.is_known
     assert {method for _, method in world.cluster.calls} == {"status", "member_list", "read", "alarms"}
 
 
@@ -44,7 +44,7 @@ def test_of_a_dead_member_only_the_name_is_looked_up_and_one_failed_call_takes_n
 
     sound, dead, bent = world.observer.observe().endpoints
 
-    assert (dead.status.failure_code, dead.members.was_asked, dead.status_again.was_asked) == (
+    assert (dead.status.failure_code, dead.members.was_attempted, dead.status_again.was_attempted) == (
         "etcd.unreachable",
         False,
         False,
@@ -58,15 +58,15 @@ def test_without_a_probe_nothing_is_asked_over_http() -> None:
 
     seen = ClusterObserver(world.connector, None, clock=world.clock, options=PATIENT).observe()
 
-    assert not any(e.http.health.was_asked for e in seen.endpoints)
-    assert (seen.peer_certificates, seen.own_certificates.was_asked) == ((), False)
+    assert not any(e.http.health.was_attempted for e in seen.endpoints)
+    assert (seen.peer_certificates, seen.local_certificates.was_attempted) == ((), False)
 
 
 def test_pages_can_be_served_elsewhere_and_peer_ports_left_alone() -> None:
     """--listen-metrics-urls: pages at one port, the certificate that clients meet at the other."""
     world = HealthWorld(options=ObserveOptions(deadline_seconds=60, http_urls={M1: "http://m1.example:2381"}))
 
-    seen = world.observer.observe(looks_at_peers=False)
+    seen = world.observer.observe(probe_peers=False)
 
     visits = {("visit", url) for url in ("http://m1.example:2381", M2, M3)}
     assert set(world.probe.calls) == {*visits, ("certificate", M1)}
@@ -133,7 +133,7 @@ def test_member_that_hangs_in_grpc_keeps_what_it_said_before(release: threading.
     # By another observer each time: one does not ask again what hangs.
     stuck = look_until(lambda seen: seen.endpoints[1].status.is_known, lambda: hasty(world).observe()).endpoints[1]
 
-    assert (stuck.members.failure_code, stuck.status_again.was_asked) == ("etcd.timeout", False)
+    assert (stuck.members.failure_code, stuck.status_again.was_attempted) == ("etcd.timeout", False)
     assert world.cluster.open_connections[M2] == 0
 
 
@@ -145,7 +145,7 @@ def test_lanes_ask_side_by_side_and_free_their_names() -> None:
     lanes.wait(started, until=FakeClock().monotonic() + 60)
 
     assert all(lane.is_done for lane in started)
-    assert not lanes.start("lane 0", lambda: None).was_refused
+    assert not lanes.start("lane 0", lambda: None).was_rejected
 
 
 def test_lanes_that_hang_are_bounded_not_asked_again_and_not_waited_for(release: threading.Event) -> None:
@@ -159,8 +159,8 @@ def test_lanes_that_hang_are_bounded_not_asked_again_and_not_waited_for(release:
 
     lanes.wait(started, until=until)
 
-    assert (again.was_refused, again.is_done) == (True, True)
-    assert [lane.was_refused for lane in started] == [lane.is_done for lane in started] == [False] * 3 + [True] * 6
+    assert (again.was_rejected, again.is_done) == (True, True)
+    assert [lane.was_rejected for lane in started] == [lane.is_done for lane in started] == [False] * 3 + [True] * 6
 
 
 def test_lane_that_ends_in_an_error_is_done_and_frees_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -173,7 +173,7 @@ def test_lane_that_ends_in_an_error_is_done_and_frees_its_name(monkeypatch: pyte
 
     assert errors.get(timeout=60) is KeyError
     assert lane.is_done
-    assert not lanes.start("broken", lambda: None).was_refused
+    assert not lanes.start("broken", lambda: None).was_rejected
 
 
 def test_lane_for_which_there_was_no_thread_does_not_count_as_hanging() -> None:
@@ -186,4 +186,4 @@ def test_lane_for_which_there_was_no_thread_does_not_count_as_hanging() -> None:
     finally:
         threading.stack_size(before)
 
-    assert not lanes.start("m1", lambda: None).was_refused
+    assert not lanes.start("m1", lambda: None).was_rejected

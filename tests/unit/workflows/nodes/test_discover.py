@@ -6,7 +6,7 @@ import pytest
 
 from etcd_dr.domain.cluster import Member
 from etcd_dr.domain.nodes.discovery import DiscoveredNode, NodeSetup
-from etcd_dr.domain.nodes.etcd import Launch
+from etcd_dr.domain.nodes.etcd import LaunchConfig
 from etcd_dr.errors import Cancelled, ConfigError, NodeUnreachable
 from etcd_dr.workflows.nodes.discover import discover_for_recovery, discover_from_this_host, inspect_specified_nodes
 from rows import rows
@@ -22,7 +22,7 @@ def members(numbers):
 
 def setup_of(number):
     own = member(number)
-    return NodeSetup("systemd", "etcd.service", Launch(own.name, "/var/lib/etcd", own.peer_urls, own.client_urls))
+    return NodeSetup("systemd", "etcd.service", LaunchConfig(own.name, "/var/lib/etcd", own.peer_urls, own.client_urls))
 
 
 def number_of(node):

@@ -8,7 +8,7 @@ from etcd_dr.config.connections import NodeSection
 from etcd_dr.domain.findings import Severity
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.errors import UsageError
-from etcd_dr.workflows.nodes.examine import EtcdLook, choose_named, choose_silent, examine_hosts
+from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_hosts, select_nodes, select_unreachable_nodes
 from fakes.clock import FakeClock
 from fakes.observations import bent, healthy
 
@@ -24,7 +24,7 @@ def test_etcd_is_looked_at_twice_where_that_tells_more(deadline: float, severity
         looks.append(bent(healthy(at=clock.now()), "m3", status={"revision": 990}))
         return looks[-1]
 
-    etcd = EtcdLook(observe, pause=clock.advance)
+    etcd = EtcdCheckOptions(observe, pause=clock.advance)
 
     seen = examine_hosts([], platform="systemd", clock=clock, deadline=deadline, etcd=etcd)
 
@@ -34,7 +34,7 @@ def test_etcd_is_looked_at_twice_where_that_tells_more(deadline: float, severity
 
 def test_healthy_etcd_is_looked_at_once() -> None:
     clock, pauses = FakeClock(), list[float]()
-    etcd = EtcdLook(lambda: healthy(at=clock.now()), pause=pauses.append)
+    etcd = EtcdCheckOptions(lambda: healthy(at=clock.now()), pause=pauses.append)
 
     seen = examine_hosts([], platform="systemd", clock=clock, deadline=60.0, etcd=etcd)
 
@@ -45,9 +45,9 @@ NODES = (*(NodeSection(name=f"cp{n}", address=f"10.0.0.{n}") for n in (1, 2)), N
 
 
 def test_node_is_named_by_name_or_address_and_an_unknown_one_is_refused() -> None:
-    assert choose_named(NODES, ["cp3", "10.0.0.1"]) == ["cp1", "cp3"]
+    assert select_nodes(NODES, ["cp3", "10.0.0.1"]) == ["cp1", "cp3"]
     with pytest.raises(UsageError) as raised:
-        choose_named(NODES, ["cp1", "cp9"])
+        select_nodes(NODES, ["cp1", "cp9"])
 
     assert (raised.value.subject, raised.value.next_step) == (
         "cp9",
@@ -57,5 +57,5 @@ def test_node_is_named_by_name_or_address_and_an_unknown_one_is_refused() -> Non
 
 def test_silent_member_leads_to_its_node_by_address_or_name() -> None:
     """Where neither tells, none is chosen, and all are looked at."""
-    assert choose_silent(NODES, endpoints=["https://10.0.0.2:2379"], names=["cp3", None]) == ["cp2", "cp3"]
-    assert choose_silent(NODES, endpoints=["https://etcd.example:2379"], names=[None]) == []
+    assert select_unreachable_nodes(NODES, endpoints=["https://10.0.0.2:2379"], names=["cp3", None]) == ["cp2", "cp3"]
+    assert select_unreachable_nodes(NODES, endpoints=["https://etcd.example:2379"], names=[None]) == []

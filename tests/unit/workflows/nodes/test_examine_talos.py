@@ -8,13 +8,13 @@ from etcd_dr.adapters.context import SystemClock
 from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.nodes.talos import MACHINE_TYPE, TalosVersion
 from etcd_dr.errors import AccessDenied, MemberTimeout, MemberUnreachable
-from etcd_dr.workflows.nodes.examine import EtcdLook, examine_talos
+from etcd_dr.workflows.nodes.examine import EtcdCheckOptions, examine_talos
 from fakes.talos import FakeFleet, FakeNode, FakePorts, observer_of
 
 
 def look(fleet: FakeFleet, *, deadline: float = 60.0) -> TalosObservation:
     clock = SystemClock()
-    etcd = EtcdLook(observer_of(fleet, clock=clock).observe)
+    etcd = EtcdCheckOptions(observer_of(fleet, clock=clock).observe)
     return examine_talos(fleet, fleet.nodes(), probe=FakePorts(False), clock=clock, deadline=deadline, etcd=etcd)
 
 
@@ -58,7 +58,7 @@ def test_dead_node_is_a_value() -> None:
 
     [node] = look(fleet).nodes
 
-    assert not node.answers
+    assert not node.is_reachable
 
 
 class HangingNode(FakeNode):
@@ -82,4 +82,4 @@ def test_call_that_ignores_its_deadline_holds_up_nobody() -> None:
     HangingNode.released.set()
 
     assert node.version.failure_code == "etcd.timeout"
-    assert node.status.was_asked
+    assert node.status.was_attempted

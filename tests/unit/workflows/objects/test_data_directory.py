@@ -39,7 +39,10 @@ def test_what_was_compacted_is_found_by_any_part_and_nothing_is_written(made: Fa
     before = {path: (path.stat().st_mtime_ns, path.stat().st_size) for path in made.path.rglob("*")}
 
     with opened(made.path / part) as versions:
-        assert {key: each.value for key, each in versions.at({A: last, B: last + 1}).items()} == {A: b"1", B: b"1"}
+        assert {key: each.value for key, each in versions.versions_at({A: last, B: last + 1}).items()} == {
+            A: b"1",
+            B: b"1",
+        }
         assert list(versions.keys()) == [B]
 
     assert changes(made) == [(A, last + 1, None), (B, last, b"1"), (A, last, b"1")]
@@ -51,7 +54,7 @@ def test_log_may_lie_elsewhere(made: FakeDataDirectory, tmp_path: Path) -> None:
     wal = (made.path / "member" / "wal").rename(tmp_path / "log")
 
     with opened(made.path, wal=wal) as whole, opened(made.path, notes=notes) as alone:
-        assert (whole.at({A: last})[A].value, list(alone.keys())) == (b"1", [B])
+        assert (whole.versions_at({A: last})[A].value, list(alone.keys())) == (b"1", [B])
     assert "ETCD_WAL_DIR" in notes[0]
 
 
@@ -63,7 +66,7 @@ def test_log_alone_gives_what_it_has(made: FakeDataDirectory, database: str) -> 
         made.database.unlink()
 
     with opened(made.path, notes=notes) as versions:
-        assert (list(versions.keys()), versions.at({A: last})[A].value, len(notes)) == ([B], b"1", 1)
+        assert (list(versions.keys()), versions.versions_at({A: last})[A].value, len(notes)) == ([B], b"1", 1)
 
 
 def test_only_what_is_committed_is_newer_than_the_database(made: FakeDataDirectory) -> None:

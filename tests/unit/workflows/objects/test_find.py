@@ -9,17 +9,17 @@ import pytest
 
 from etcd_dr import boltdb
 from etcd_dr.boltdb.peek import FileVersions
-from etcd_dr.domain.objects.readable import document_of
-from etcd_dr.domain.objects.wanted import Wanted
+from etcd_dr.domain.objects.readable import decode_locally
+from etcd_dr.domain.objects.selector import ObjectSelector
 from etcd_dr.errors import UsageError
 from etcd_dr.workflows.objects.find import (
     ClusterChoice,
-    FoundObjects,
+    DecryptValue,
+    MatchedObjects,
     ObjectDatabase,
     ObjectHistory,
-    OpenValue,
     find_at,
-    find_before,
+    find_before_deletion,
     find_deleted,
     find_live,
     versions_of,
@@ -27,7 +27,7 @@ from etcd_dr.workflows.objects.find import (
 from fakes.etcd_history import EtcdHistory
 from fakes.objects import GOING, entry, file_of, owner
 
-SHOP, TEAM = Wanted(namespaces=("shop",)), {"team": "shop"}
+SHOP, TEAM = ObjectSelector(namespaces=("shop",)), {"team": "shop"}
 
 
 class Cluster(EtcdHistory):
@@ -48,7 +48,7 @@ class Cluster(EtcdHistory):
         for key in (*keys, namespace):
             self.delete(key)
 
-    def find(self, how: Callable[..., Any], wanted: Wanted = SHOP, *opener: OpenValue) -> Any:
+    def find(self, how: Callable[..., Any], wanted: ObjectSelector = SHOP, *opener: DecryptValue) -> Any:
         with boltdb.open_versions(file_of(self)) as versions:
             return how(ObjectDatabase(versions, *opener), wanted)
 
@@ -60,13 +60,13 @@ def cluster() -> Cluster:
     return made
 
 
-def named(name: str, *namespaces: str) -> Wanted:
-    return Wanted(namespaces, names=(("cm", name),))
+def named(name: str, *namespaces: str) -> ObjectSelector:
+    return ObjectSelector(namespaces, names=(("cm", name),))
 
 
-def contents(objects: FoundObjects) -> dict[str, str]:
+def contents(objects: MatchedObjects) -> dict[str, str]:
     """Return what the ConfigMaps hold."""
-    return {each.name: document_of(each)["data"]["x"] for each in objects.objects if each.kind == "ConfigMap"}
+    return {each.name: decode_locally(each)["data"]["x"] for each in objects.objects if each.kind == "ConfigMap"}
 
 
 def test_living_objects_come_with_their_namespace(cluster: Cluster) -> None:
@@ -74,9 +74,9 @@ def test_living_objects_come_with_their_namespace(cluster: Cluster) -> None:
     cluster.config("a")
     cluster.config("b", namespace="other")
 
-    live = cluster.find(find_live, Wanted(namespaces=("shop",), kinds=("cm",)))
+    live = cluster.find(find_live, ObjectSelector(namespaces=("shop",), kinds=("cm",)))
 
-    assert (contents(live), [each.name for each in live.support]) == ({"a": "1"}, ["shop"])
+    assert (contents(live), [each.name for each in live.prerequisites]) == ({"a": "1"}, ["shop"])
 
 
 def test_deleted_namespace_is_found_as_it_was_before_it_began_to_go(cluster: Cluster) -> None:
@@ -84,7 +84,7 @@ def test_deleted_namespace_is_found_as_it_was_before_it_began_to_go(cluster: Clu
 
     gone = cluster.find(find_deleted)
 
-    assert contents(gone) == contents(cluster.find(find_before)) == {"a": "good", "b": "good"}
+    assert contents(gone) == contents(cluster.find(find_before_deletion)) == {"a": "good", "b": "good"}
     assert [each.labels for each in gone.objects if each.kind == "Namespace"] == [TEAM]
     assert {deletion.went_with for deletion in gone.deletions.values()} == {"namespace shop", ""}
 
@@ -100,7 +100,7 @@ def test_deletion_that_began_before_the_compaction_is_undone(cluster: Cluster) -
 
     gone = cluster.find(find_deleted)
 
-    assert (contents(gone), [each.labels for each in gone.support]) == ({"gone": "1"}, [TEAM])
+    assert (contents(gone), [each.labels for each in gone.prerequisites]) == ({"gone": "1"}, [TEAM])
     assert contents(cluster.find(find_deleted, named("hangs"))) == {"hangs": "1"}
 
 
@@ -112,7 +112,7 @@ def test_namespace_that_was_lost_twice_comes_back_from_both_lives(cluster: Clust
     gone = cluster.find(find_deleted)
 
     assert contents(gone) == {"a": "second", "b": "first"}
-    assert [each.labels for each in gone.support] == [{"team": "new"}]
+    assert [each.labels for each in gone.prerequisites] == [{"team": "new"}]
 
 
 def test_what_went_with_its_owner_comes_back_with_it(cluster: Cluster) -> None:
@@ -121,7 +121,7 @@ def test_what_went_with_its_owner_comes_back_with_it(cluster: Cluster) -> None:
     for name, above in (("child", "root"), ("leaf", "child")):
         keys += [cluster.config(name, uid=name, ownerReferences=[owner(f"ConfigMap/{above}", above, controller=False)])]
     keys += [cluster.config("other")]
-    alive = cluster.find(find_before, named("root", "shop"))
+    alive = cluster.find(find_before_deletion, named("root", "shop"))
     for key in keys:
         cluster.delete(key)
 
@@ -136,7 +136,10 @@ def test_snapshot_has_what_was_deleted_by_itself_only_by_name(cluster: Cluster) 
     cluster.delete(cluster.config("a"))
     cluster.config("b")
 
-    assert [contents(cluster.find(find_before, each)) for each in (SHOP, named("a"))] == [{"b": "1"}, {"a": "1"}]
+    assert [contents(cluster.find(find_before_deletion, each)) for each in (SHOP, named("a"))] == [
+        {"b": "1"},
+        {"a": "1"},
+    ]
 
 
 def test_versions_of_an_object_go_back_to_the_compaction(cluster: Cluster) -> None:
@@ -152,7 +155,7 @@ def test_versions_of_an_object_go_back_to_the_compaction(cluster: Cluster) -> No
 
 
 def test_sealed_values_are_opened_with_their_key_or_told_by_its_name(cluster: Cluster) -> None:
-    (key, value), wanted = entry("Secret"), Wanted(names=(("secret", "a"),))
+    (key, value), wanted = entry("Secret"), ObjectSelector(names=(("secret", "a"),))
     cluster.put(key, b"k8s:enc:aescbc:v1:key1:sealed")
 
     [closed] = cluster.find(find_live, wanted).objects
@@ -161,7 +164,7 @@ def test_sealed_values_are_opened_with_their_key_or_told_by_its_name(cluster: Cl
     assert (closed.encrypted, opened.encrypted, closed.identity) == ("aescbc key1", "", opened.identity)
 
 
-CONFIGS = Wanted(namespaces=("shop",), kinds=("cm",))
+CONFIGS = ObjectSelector(namespaces=("shop",), kinds=("cm",))
 PREFIXES = ("/k8s", "/k8s/eu/prod", "/k8s/prod.example")
 
 
@@ -191,7 +194,7 @@ def test_cluster_of_the_api_server_is_given_its_own_objects(shared: FileVersions
     objects = choice.database(shared)
 
     assert contents(find_deleted(choice.history(shared), CONFIGS)) == {"settings": prefix}
-    assert contents(find_before(objects, named("settings"))) == {"settings": prefix}
+    assert contents(find_before_deletion(objects, named("settings"))) == {"settings": prefix}
     assert contents(find_live(objects, CONFIGS)) == {"kept": prefix}
     assert contents(find_at(objects, CONFIGS, shared.revision)) == {"kept": prefix}
     assert {key.startswith(f"{prefix}/configmaps/".encode()) for key in versions_of(objects, CONFIGS)} == {True}
@@ -207,9 +210,11 @@ def test_nothing_is_chosen_where_it_is_not_clear_which_is_meant(shared: FileVers
     assert all(f"--etcd-prefix {prefix}" in refused.value.next_step for prefix in PREFIXES)
     assert contents(find_live(ClusterChoice("k8s/eu/prod/").database(shared), CONFIGS)) == {"kept": "/k8s/eu/prod"}
     assert [each.keys.prefix for each in ClusterChoice().databases(shared)] == list(PREFIXES)
-    living = [document_of(each)["data"]["x"] for _, each in ClusterChoice().living(shared) if CONFIGS.has(each)]
+    living = [
+        decode_locally(each)["data"]["x"] for _, each in ClusterChoice().live_objects(shared) if CONFIGS.matches(each)
+    ]
     assert sorted(living) == list(PREFIXES)
-    assert list(ClusterChoice().living(shared, most_picked=1)) == list(ClusterChoice().living(shared))
+    assert list(ClusterChoice().live_objects(shared, max_buffered=1)) == list(ClusterChoice().live_objects(shared))
 
 
 def test_a_member_shows_the_clusters_that_write_and_others_can_be_named(shared: FileVersions) -> None:

@@ -77,7 +77,7 @@ def test_two_stories_of_one_recovery_are_never_mixed() -> None:
 
 def test_opening_gives_each_place_what_it_lacks_and_looking_copies_nothing() -> None:
     both, elsewhere = Both(here=2, there=1), Both(there=1)
-    looking = MirroredJournal(both.here, both.there, both.context, only_reads=True)
+    looking = MirroredJournal(both.here, both.there, both.context, read_only=True)
 
     assert (looking.entries(ID), looking.lag, both.there.entries(ID)) == ((entry(1), entry(2)), 1, (entry(1),))
     assert both.journal.entries(ID) == both.there.entries(ID) == (entry(1), entry(2))
@@ -108,7 +108,7 @@ class Signed(World):
 
     def machine(self, here: StoreJournal | None = None, *, trust: Collection[str] = ()) -> MirroredJournal:
         there = StoreJournal(self.archive, trust_unsigned=trust)
-        return MirroredJournal(here or journal_here(), there, self.context, need_vouched=there.need_vouched)
+        return MirroredJournal(here or journal_here(), there, self.context, require_trusted=there.require_trusted)
 
 
 @pytest.mark.parametrize("has_key", [True, False])

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 
 from etcd_dr.domain.recovery.journal import EntryKind, JournalEntry, RecoveryLock
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import JournalDamaged, ObjectLocked, RecoveryError, RecoveryLocked
 from etcd_dr.workflows.journal.lock import acquire_lock, lock_key, read_lock, release_lock
-from etcd_dr.workflows.journal.status import only_unfinished
+from etcd_dr.workflows.journal.status import select_recovery_id
 from etcd_dr.workflows.journal.store import StoreJournal
 from fakes.clock import MORNING
 from fakes.object_store import FakeObjectStore
@@ -22,12 +22,12 @@ BOB = RecoveryLock(recovery_id="r2", by="bob@office", place="/state", since=MORN
 def test_first_one_gets_the_lock_and_the_second_learns_who_has_it() -> None:
     archive = World().archive
 
-    assert acquire_lock(archive, ALICE).is_certain
+    assert acquire_lock(archive, ALICE).is_atomic
     with pytest.raises(RecoveryLocked) as raised:
         acquire_lock(archive, BOB)
 
     assert read_lock(archive) == ALICE
-    since = exact_time_document(MORNING)
+    since = format_rfc3339_exact(MORNING)
     assert raised.value.context == {"recovery_id": "r1", "by": "alice@home", "place": "/state", "since": since}
 
 
@@ -35,7 +35,7 @@ def test_without_conditional_writes_a_writer_that_slips_through_is_noticed() -> 
     world = World()
     world.store = FakeObjectStore(put_if_absent=False)
 
-    assert not acquire_lock(world.archive, ALICE).is_certain
+    assert not acquire_lock(world.archive, ALICE).is_atomic
     world.store.plant(lock_key(world.layout), BOB.model_dump_json().encode())
 
     with pytest.raises(RecoveryLocked):
@@ -88,11 +88,11 @@ def journal_of(*last_entries: str) -> StoreJournal:
 
 def test_the_one_that_has_not_ended_is_meant() -> None:
     """What has ended is history, unless it holds the lock: then its report is still to be done."""
-    assert only_unfinished(journal_of("finished", "finished", "intent"), None) == "r3"
-    assert only_unfinished(journal_of("finished"), None) is None
-    assert only_unfinished(journal_of("finished", "finished"), None) is None
-    assert only_unfinished(journal_of("finished", "finished"), None, lock=ALICE) == "r1"
+    assert select_recovery_id(journal_of("finished", "finished", "intent"), None) == "r3"
+    assert select_recovery_id(journal_of("finished"), None) is None
+    assert select_recovery_id(journal_of("finished", "finished"), None) is None
+    assert select_recovery_id(journal_of("finished", "finished"), None, lock=ALICE) == "r1"
     with pytest.raises(RecoveryError, match="no recoveries found"):
-        only_unfinished(journal_of(), None)
+        select_recovery_id(journal_of(), None)
     with pytest.raises(RecoveryError, match="2 of 3 recoveries are unfinished: r2"):
-        only_unfinished(journal_of("finished", "intent", "intent"), None)
+        select_recovery_id(journal_of("finished", "intent", "intent"), None)

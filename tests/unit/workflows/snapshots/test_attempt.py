@@ -39,12 +39,12 @@ def test_member_is_held_by_one_at_a_time_and_free_again_after_a_failure() -> Non
 
     with (
         pytest.raises(Busy, match="a defragmentation"),
-        guard.hold(1, 2, work="a defragmentation", subject="https://m2:2379"),
-        guard.hold(1, 2, work="a snapshot", subject="https://m2:2379"),
+        guard.hold(1, 2, operation="a defragmentation", subject="https://m2:2379"),
+        guard.hold(1, 2, operation="a snapshot", subject="https://m2:2379"),
     ):
         pass
 
-    with guard.hold(1, 2, work="a snapshot", subject=""), guard.hold(9, 2, work="a snapshot", subject=""):
+    with guard.hold(1, 2, operation="a snapshot", subject=""), guard.hold(9, 2, operation="a snapshot", subject=""):
         pass
 
 

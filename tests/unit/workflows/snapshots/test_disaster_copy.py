@@ -10,7 +10,7 @@ import pytest
 from etcd_dr.adapters.scratch import DirectoryScratch
 from etcd_dr.domain.nodes.talos import DATABASE_FILE, FileEntry
 from etcd_dr.errors import AccessDenied, Cancelled, LocalStorageFull, MemberUnreachable, NoUsableMember
-from etcd_dr.workflows.snapshots.disaster_copy import best_copy
+from etcd_dr.workflows.snapshots.disaster_copy import open_best_copy
 from fakes.etcd_database import EtcdDatabase
 from fakes.local_files import FakeScratch
 from fakes.talos import FakeFleet
@@ -40,7 +40,7 @@ class FleetWorld(World):
         """Return what is kept, and each node's problem. Only that one takes room while it is used, none afterwards."""
         ports = GivenToolset(fleet=self.fleet, scratch=scratch or FakeScratch(self.directory), context=self.context)
         try:
-            with best_copy(self.fleet.nodes(), ports=ports) as best:
+            with open_best_copy(self.fleet.nodes(), dependencies=ports) as best:
                 assert (len(list(self.directory.iterdir())), best.chosen.problem) == (1, "")
                 assert best.path.read_bytes() == self.fleet[best.chosen.address].files[DATABASE_FILE][-1]
                 return best.path.read_bytes(), {copy.address: copy.problem for copy in best.copies}

@@ -16,8 +16,8 @@ from etcd_dr.domain.snapshots.slot_claims import MAX_DECISION_BYTES, SlotClaim, 
 from etcd_dr.errors import Busy, ManifestInvalid, ManifestVersionUnknown
 from etcd_dr.ports.operator import LeadershipMode, Term
 from etcd_dr.workflows.snapshots.commit import discard_folder, put_manifest
-from etcd_dr.workflows.snapshots.slots import Entered, Settled, SlotArbiter, Waiting
-from fakes.catalogue import snapshot
+from etcd_dr.workflows.snapshots.slots import BusySlot, ClaimedSlot, CompletedSlot, SlotArbiter
+from fakes.catalog import snapshot
 from fakes.clock import MORNING
 from fakes.object_store import FakeObjectStore
 from fakes.signers import Person
@@ -34,11 +34,13 @@ class SlotWorld(World):
         super().__init__()
         self.arbiters: dict[str, SlotArbiter] = {}
 
-    def enter(self, name: str, fencing: int | None = None, slot: datetime = MORNING) -> Entered | Waiting | Settled:
+    def enter(
+        self, name: str, fencing: int | None = None, slot: datetime = MORNING
+    ) -> ClaimedSlot | BusySlot | CompletedSlot:
         mode = LeadershipMode.SURVIVAL if fencing is None else LeadershipMode.LEASES
         term = Term("prod", self.cancellation, self.cancellation, mode=mode, fencing=fencing, holder=name)
         arbiter = self.arbiters.setdefault(name, SlotArbiter(self.archive, now=self.clock.monotonic))
-        return arbiter.enter(slot, term, life=LIFE)
+        return arbiter.acquire(slot, term, lifetime=LIFE)
 
     def upload(self) -> Manifest:
         """Store everything of a snapshot but its manifest."""
@@ -49,7 +51,7 @@ class SlotWorld(World):
     def decide(self, name: str, fencing: int | None = None) -> Manifest:
         """Enter, upload and decide, and do not commit."""
         entry, manifest = self.enter(name, fencing), self.upload()
-        assert isinstance(entry, Entered)
+        assert isinstance(entry, ClaimedSlot)
         self.arbiters[name].decide(entry, manifest)
         return manifest
 
@@ -60,7 +62,7 @@ class SlotWorld(World):
             if life_seconds is None
             else canonical_json(SlotClaim.model_construct(life_seconds=life_seconds, **said))
         )
-        self.store.plant(f"{self.layout.claims_of(MORNING)}{number:06}.json", body)
+        self.store.plant(f"{self.layout.slot_claims(MORNING)}{number:06}.json", body)
 
     def trust_only_owner(self, directory: Path) -> None:
         owner = Person(directory, "owner")
@@ -73,19 +75,19 @@ class SlotWorld(World):
 
 def test_claim_keeps_others_away_for_its_life_from_when_they_first_saw_it(world: SlotWorld) -> None:
     """They look now and then whether the wait can end: a quarter of a life, a minute at most."""
-    assert isinstance(world.enter("a"), Entered)
+    assert isinstance(world.enter("a"), ClaimedSlot)
 
     assert world.enter("b").seconds == 60
     world.clock.advance(LIFE.total_seconds() - 1)
-    assert isinstance(world.enter("b"), Waiting)
+    assert isinstance(world.enter("b"), BusySlot)
     world.clock.advance(1)
-    assert isinstance(world.enter("b"), Entered)
+    assert isinstance(world.enter("b"), ClaimedSlot)
 
 
 def test_only_a_later_term_of_the_lease_need_not_wait(world: SlotWorld) -> None:
     entries = [world.enter(name, fencing) for name, fencing in (("a", 4), ("b", 3), ("c", None), ("d", 5))]
 
-    assert [type(each) for each in entries] == [Entered, Waiting, Waiting, Entered]
+    assert [type(each) for each in entries] == [ClaimedSlot, BusySlot, BusySlot, ClaimedSlot]
 
 
 @pytest.mark.parametrize("life", [None, float("nan"), -1.0])
@@ -101,9 +103,9 @@ def test_claim_that_says_it_lives_for_ever_does_not(world: SlotWorld) -> None:
     """Anybody who can write to the store could have put one into each slot to come."""
     world.plant_claim(1, 1e12)
 
-    assert isinstance(world.enter("a"), Waiting)
+    assert isinstance(world.enter("a"), BusySlot)
     world.clock.advance(2 * LIFE.total_seconds())
-    assert isinstance(world.enter("a"), Entered)
+    assert isinstance(world.enter("a"), ClaimedSlot)
 
 
 def test_other_names_from_a_bucket_are_no_claims() -> None:
@@ -136,7 +138,7 @@ def test_rubbish_in_the_place_of_a_decision_does_not_take_the_slot(world: SlotWo
 
     ours = world.decide("a")
 
-    assert world.enter("a") == Settled(f"committed snapshot {ours.id}, which was left uncommitted by a")
+    assert world.enter("a") == CompletedSlot(f"committed snapshot {ours.id}, which was left uncommitted by a")
 
 
 def test_decision_of_a_stranger_neither_takes_the_slot_nor_gets_our_signature(world: SlotWorld, tmp_path: Path) -> None:
@@ -149,14 +151,14 @@ def test_decision_of_a_stranger_neither_takes_the_slot_nor_gets_our_signature(wo
 
     assert world.committed == []
     assert world.events.of("slot.decision_replaced")
-    assert world.enter("b", 2) == Settled(f"committed snapshot {ours.id}, which was left uncommitted by b")
+    assert world.enter("b", 2) == CompletedSlot(f"committed snapshot {ours.id}, which was left uncommitted by b")
 
 
 def test_replica_that_signs_beside_older_ones_finishes_none_of_theirs(world: SlotWorld, tmp_path: Path) -> None:
     """Nobody is trusted by name yet: what an older release left unfinished is taken anew."""
     world.decide("a", 1)
     world.store.signatures = Person(tmp_path, "owner").signatures()
-    assert isinstance(world.enter("b", 2), Waiting)
+    assert isinstance(world.enter("b", 2), BusySlot)
     world.clock.advance(60)
 
     put_manifest(world.archive, ours := world.decide("b", 2))
@@ -167,12 +169,12 @@ def test_replica_that_signs_beside_older_ones_finishes_none_of_theirs(world: Slo
 def test_snapshot_under_removal_is_not_brought_back(world: SlotWorld) -> None:
     """Its manifest goes first; whoever looks between the two deletions waits, and then finds the data gone."""
     manifest = world.decide("a")
-    assert isinstance(world.enter("b"), Waiting)
+    assert isinstance(world.enter("b"), BusySlot)
 
     world.store.lose(world.layout.data(manifest.snapshot_id))
     world.clock.advance(60)
 
-    assert (type(world.enter("b")), world.committed) == (Settled, [])
+    assert (type(world.enter("b")), world.committed) == (CompletedSlot, [])
 
 
 def test_where_nothing_is_conditional_a_race_can_make_two(world: SlotWorld) -> None:
@@ -194,9 +196,9 @@ def test_where_nothing_is_conditional_a_race_can_make_two(world: SlotWorld) -> N
 
 def run(world: SlotWorld, name: str, fencing: int | None) -> Iterator[str]:
     """One look at the slot, as the operator makes it, with a stop after each step that the store sees."""
-    while not isinstance(entry := world.enter(name, fencing), Settled):
+    while not isinstance(entry := world.enter(name, fencing), CompletedSlot):
         yield "looked"
-        if isinstance(entry, Waiting):
+        if isinstance(entry, BusySlot):
             world.clock.advance(entry.seconds)
             continue
         manifest = world.upload()
@@ -213,7 +215,7 @@ def run(world: SlotWorld, name: str, fencing: int | None) -> Iterator[str]:
 
 @settings(max_examples=3 * settings.default.max_examples)
 @given(
-    fencings=st.lists(st.none() | st.integers(1, 4), min_size=2, max_size=4),
+    fencings=st.lists(st.empty() | st.integers(1, 4), min_size=2, max_size=4),
     order=st.lists(st.tuples(st.integers(0, 3), st.sampled_from(["step", "step", "step", "die"])), max_size=40),
 )
 def test_one_snapshot_comes_of_a_slot(fencings: list[int | None], order: list[tuple[int, str]]) -> None:

@@ -11,17 +11,17 @@ from typing import Any
 import pytest
 
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.health.cluster_check import ClusterRound
-from etcd_dr.domain.health.upgrade_survey import SETTINGS, SurveyedMember
+from etcd_dr.domain.health.cluster_check import ClusterCheck
+from etcd_dr.domain.health.upgrade_facts import SETTINGS, MemberUpgradeFacts
 from etcd_dr.domain.members.member_records import DATABASE, LOG, RAFT_SNAPSHOT, MemberRecords
-from etcd_dr.domain.nodes.etcd import WrittenSettings
-from etcd_dr.domain.nodes.releases import ComingEtcd
-from etcd_dr.domain.upgrades.rehearsal import Rehearsal
+from etcd_dr.domain.nodes.etcd import SettingsBySource
+from etcd_dr.domain.nodes.releases import UpgradeTarget
+from etcd_dr.domain.upgrades.rehearsal import UpgradeRehearsal
 from etcd_dr.errors import AccessDenied, Cancelled, SnapshotDamaged, ToolMissing
 from etcd_dr.ports.control_plane import TalosNode
 from etcd_dr.ports.programs import StartProgress
 from etcd_dr.workflows.upgrades.rehearse import RehearsalPorts, rehearse_copy
-from etcd_dr.workflows.upgrades.survey import look_at_talos, survey_members, with_unreached
+from etcd_dr.workflows.upgrades.survey import survey_members, survey_talos_nodes, with_uninspected_members
 from fakes.clock import FakeClock
 from fakes.context import fake_context
 from fakes.etcd_database import EtcdDatabase
@@ -44,8 +44,8 @@ class Start:
 
     now: StartProgress | None = None
     lines: Sequence[str] = ()
-    ended_with: int | None = None
-    replaced: Sequence[str] = ("data-dir",)
+    exit_status: int | None = None
+    overridden_settings: Sequence[str] = ("data-dir",)
 
     def progress(self) -> StartProgress | None:
         return self.now
@@ -68,11 +68,13 @@ class Machine:
     left_behind: tuple[str, ...] = ()
 
     @contextmanager
-    def run(self, program: Path, data_dir: Path, settings: WrittenSettings, *, forces: bool) -> Iterator[Start]:
-        self.forced.append(forces)
-        if forces:
+    def run(
+        self, program: Path, data_dir: Path, settings: SettingsBySource, *, force_new_cluster: bool
+    ) -> Iterator[Start]:
+        self.forced.append(force_new_cluster)
+        if force_new_cluster:
             (data_dir / "member/snap/db").write_bytes(self.leaves)
-        yield self.alone if forces else self.first
+        yield self.alone if force_new_cluster else self.first
 
     @contextmanager
     def open(self, *, expected_bytes: int) -> Iterator[Path]:
@@ -82,19 +84,21 @@ class Machine:
         swept, self.left_behind = self.left_behind, ()
         return swept
 
-    def rehearse(self, *, settings: WrittenSettings | None = None, programs: Sequence[str] = ("3.7.4",)) -> Rehearsal:
+    def rehearse(
+        self, *, settings: SettingsBySource | None = None, programs: Sequence[str] = ("3.7.4",)
+    ) -> UpgradeRehearsal:
         ports = RehearsalPorts(
             fake_context(clock=self.clock), self.clock.advance, FakePrograms(etcd=programs), self, self
         )
         return rehearse_copy(
-            ComingEtcd((3, 7)),
+            UpgradeTarget((3, 7)),
             self._copy,
-            settings=settings or WrittenSettings(flags={"name": "m1"}),
+            settings=settings or SettingsBySource(flags={"name": "m1"}),
             running=EtcdVersion(3, 6, 17),
             expected_bytes=1,
             cluster="prod",
             source="member m1",
-            ports=ports,
+            dependencies=ports,
             deadline=60,
         )
 
@@ -108,7 +112,7 @@ def machine(tmp_path: Path) -> Machine:
     return Machine(tmp_path)
 
 
-def results(rehearsal: Rehearsal) -> dict[str, bool | None]:
+def results(rehearsal: UpgradeRehearsal) -> dict[str, bool | None]:
     return {step.name: step.passed for step in rehearsal.steps}
 
 
@@ -116,17 +120,17 @@ def test_release_that_starts_serves_and_keeps_the_data_passes(machine: Machine) 
     """First with everything that its node has, and then alone, because a copy has no quorum."""
     machine.left_behind = ("etcd-dr-room-0123456789abcdef",)
 
-    found = machine.rehearse(settings=WrittenSettings(config={"experimental-corrupt-check-time": "1800000000000"}))
+    found = machine.rehearse(settings=SettingsBySource(config={"experimental-corrupt-check-time": "1800000000000"}))
 
     assert results(found) == {"copy": True, "start": True, "serve": True, "data": True}
-    assert (found.passed, found.release, found.replaced) == (True, "3.7.4", ("data-dir",))
+    assert (found.passed, found.release, found.replaced_settings) == (True, "3.7.4", ("data-dir",))
     assert machine.forced == [False, True]
     assert len(found.warnings) == 1, "a setting is off without a word"
     assert machine.left_behind == (), "what a killed rehearsal left holds every Secret"
 
 
 REHEARSALS = {
-    "what ends is not started alone": ({"first": Start(None, ["panic: v2 WAL"], ended_with=2)}, "start", "v2 WAL"),
+    "what ends is not started alone": ({"first": Start(None, ["panic: v2 WAL"], exit_status=2)}, "start", "v2 WAL"),
     "it tells nothing": ({"first": Start()}, "start", ""),
     "it applies no more": ({"first": Start(StartProgress(50, 100, has_leader=False), [ELECTS])}, "start", ""),
     "a learner is still, and holds no election": ({"first": Start(WAITS)}, None, ""),
@@ -162,10 +166,10 @@ def test_damaged_database_is_told_by_its_own_name(machine: Machine) -> None:
 
 def test_settings_that_are_not_known_were_not_tried(machine: Machine) -> None:
     """A data directory alone has none."""
-    unknown = machine.rehearse(settings=WrittenSettings())
+    unknown = machine.rehearse(settings=SettingsBySource())
 
     assert "settings" not in unknown.steps[1].detail
-    assert "settings" in unknown.proves_not
+    assert "settings" in unknown.limitations
 
 
 def test_missing_release_is_told_with_those_that_are_there(machine: Machine) -> None:
@@ -175,28 +179,28 @@ def test_missing_release_is_told_with_those_that_are_there(machine: Machine) -> 
 
 
 M1, M2, M3 = map(member_id, ("m1", "m2", "m3"))
-CLUSTER = ClusterRound(healthy(3), snapshots=None, platform="systemd")
-READ = MemberRecords(M1, unread={LOG: "it was not asked for"})
+CLUSTER = ClusterCheck(healthy(3), snapshots=None, platform="systemd")
+READ = MemberRecords(M1, read_errors={LOG: "it was not asked for"})
 
 
 @pytest.mark.parametrize("node", ["m2", "M2", "m2.example", "root@m2.example", "m2.example:50000"])
 def test_member_has_the_reason_of_its_own_node(node: str) -> None:
-    found = with_unreached({M1: SurveyedMember("", records=READ)}, CLUSTER, {node: "no connection"})
+    found = with_uninspected_members({M1: MemberUpgradeFacts("", records=READ)}, CLUSTER, {node: "no connection"})
 
     assert set(found) == {M1, M2, M3}
     assert found[M1].records == READ
-    assert set(found[M2].unseen) == {DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS}
-    assert "no connection" in found[M2].unseen[LOG]
-    assert "no connection" not in found[M3].unseen[LOG]
+    assert set(found[M2].uninspected) == {DATABASE, RAFT_SNAPSHOT, LOG, SETTINGS}
+    assert "no connection" in found[M2].uninspected[LOG]
+    assert "no connection" not in found[M3].uninspected[LOG]
 
 
 def test_member_of_which_nothing_was_read_cannot_be_copied() -> None:
     unread = dict.fromkeys((DATABASE, RAFT_SNAPSHOT, LOG), "no answer in time")
-    member = SurveyedMember("", records=MemberRecords(M1, unread=unread), unseen={SETTINGS: "no"})
+    member = MemberUpgradeFacts("", records=MemberRecords(M1, read_errors=unread), uninspected={SETTINGS: "no"})
 
-    found = with_unreached({M1: member}, CLUSTER, {})[M1]
+    found = with_uninspected_members({M1: member}, CLUSTER, {})[M1]
 
-    assert (found.records, found.unseen) == (None, {**unread, SETTINGS: "no"})
+    assert (found.records, found.uninspected) == (None, {**unread, SETTINGS: "no"})
 
 
 def _refuse(_node: TalosNode, _member_id: int | None, _left: Callable[[], float]) -> MemberRecords:
@@ -209,7 +213,7 @@ def _read(_node: TalosNode, member_id: int | None, _left: Callable[[], float]) -
 
 def test_files_of_a_talos_node_tell_whose_they_are() -> None:
     """Its address may be none that the member advertises."""
-    found, failures = look_at_talos(FakeFleet(1), CLUSTER, read=_read, clock=FakeClock(), deadline=5.0)
+    found, failures = survey_talos_nodes(FakeFleet(1), CLUSTER, read=_read, clock=FakeClock(), deadline=5.0)
 
     assert {id_: node.node for id_, node in found.items()} == {M2: "10.0.0.1:50000"}
     assert failures == {}
@@ -219,7 +223,7 @@ def test_talos_node_that_tells_nothing_has_its_reason() -> None:
     fleet = FakeFleet(2)
     fleet["10.0.0.2:50000"].is_off = True
 
-    found, failures = look_at_talos(fleet, CLUSTER, read=_refuse, clock=FakeClock(), deadline=5.0)
+    found, failures = survey_talos_nodes(fleet, CLUSTER, read=_refuse, clock=FakeClock(), deadline=5.0)
 
     assert found == {}
     assert failures == {"10.0.0.1:50000": "Read needs the role os:admin", "10.0.0.2:50000": "connection refused"}
@@ -239,6 +243,6 @@ def test_request_to_stop_ends_the_look_at_databases(tmp_path: Path) -> None:
     ports: Any = GivenToolset(scratch=scratch, connector=_Stopped())  # type: ignore[arg-type]  # it never connects
 
     with pytest.raises(Cancelled):
-        survey_members(CLUSTER, {}, ports=ports)
+        survey_members(CLUSTER, {}, dependencies=ports)
 
     assert (scratch.stale, scratch.left_behind) == ((), [])

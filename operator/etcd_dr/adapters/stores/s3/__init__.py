@@ -21,21 +21,21 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
-from etcd_dr.adapters.stores import checked_folder, checked_prefix, is_key, is_segment
+from etcd_dr.adapters.stores import is_valid_key, is_valid_segment, validate_folder, validate_prefix
 from etcd_dr.adapters.stores.s3.bucket import (
-    STATUSES_OF_REFUSAL,
-    BucketAnswer,
-    ObjectReader,
-    stored_object,
+    UNSUPPORTED_STATUSES,
+    S3ObjectReader,
+    S3Response,
+    entry_from_head,
 )
 from etcd_dr.adapters.stores.s3.lifecycle import parse_rule
 from etcd_dr.adapters.stores.s3.upload import S3Upload
 from etcd_dr.adapters.stores.s3.versions import parse_hidden_objects
 from etcd_dr.adapters.stores.s3.write_check import check_writable
-from etcd_dr.adapters.stores.s3.writes import ConditionalWrites, S3BucketWriter
+from etcd_dr.adapters.stores.s3.writes import ConditionalWriteSupport, S3BucketWriter
 from etcd_dr.domain.retention.lifecycle import LifecycleAction
 from etcd_dr.domain.snapshots.hidden import HiddenObject
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (
     ObjectLocked,
     ObjectMissing,
@@ -48,30 +48,30 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.object_store import OnOmitted, StoreEntry, StoreGuarantees, UnfinishedUpload
 from etcd_dr.ports.signatures import NO_SIGNATURES, Signatures
 
-_MOST_VERSIONS = 1000
-_OBJECTS = {"ContinuationToken": "NextContinuationToken"}
-_VERSIONS = {"KeyMarker": "NextKeyMarker", "VersionIdMarker": "NextVersionIdMarker"}
-_CODES_OF_A_MISSING_RIGHT = {"AccessDenied", "Forbidden", "403"}
+_MAX_VERSIONS = 1000
+_OBJECT_TOKEN_FIELDS = {"ContinuationToken": "NextContinuationToken"}
+_VERSION_TOKEN_FIELDS = {"KeyMarker": "NextKeyMarker", "VersionIdMarker": "NextVersionIdMarker"}
+_ACCESS_DENIED_CODES = {"AccessDenied", "Forbidden", "403"}
 
 
-def _lacks_list(error: StoreError) -> bool:
+def _is_listing_unavailable(error: StoreError) -> bool:
     """Return whether a list request failed because it is unsupported or not permitted.
 
     Returns False for invalid credentials and for a missing bucket.
     """
     if isinstance(error, StoreDenied):
-        return error.context.get("code") in _CODES_OF_A_MISSING_RIGHT
-    is_unsupported = isinstance(error, StoreMisconfigured) and error.context.get("status") in STATUSES_OF_REFUSAL
+        return error.context.get("code") in _ACCESS_DENIED_CODES
+    is_unsupported = isinstance(error, StoreMisconfigured) and error.context.get("status") in UNSUPPORTED_STATUSES
     return is_unsupported or isinstance(error, ObjectMissing)
 
 
 def _is_unsupported(error: StoreError) -> bool:
     """Return whether the store does not implement the request, or has no such configuration."""
-    is_rejected = error.context.get("status") in {404, *STATUSES_OF_REFUSAL}
+    is_rejected = error.context.get("status") in {404, *UNSUPPORTED_STATUSES}
     return is_rejected and not isinstance(error, StoreDenied) and error.context.get("code") != "NoSuchBucket"
 
 
-def _ends_versions(rules: Sequence[Mapping[str, Any]], folder: str) -> bool:
+def _expires_noncurrent_versions(rules: Sequence[Mapping[str, Any]], folder: str) -> bool:
     """Return whether a lifecycle rule expires all noncurrent versions in `folder`, regardless of tags or size."""
     for rule in rules:
         rule_filter = rule.get("Filter", {})
@@ -82,11 +82,11 @@ def _ends_versions(rules: Sequence[Mapping[str, Any]], folder: str) -> bool:
     return False
 
 
-def _folder_names(pages: Iterator[BucketAnswer], prefix: str) -> Iterator[str]:
+def _folder_names(pages: Iterator[S3Response], prefix: str) -> Iterator[str]:
     for page in pages:
         for entry in page.get("CommonPrefixes", ()):
             name = entry["Prefix"][len(prefix) :].removesuffix("/")
-            if is_segment(name):
+            if is_valid_segment(name):
                 yield name
 
 
@@ -100,17 +100,17 @@ class S3ObjectStore(S3BucketWriter):
     signatures: Signatures = NO_SIGNATURES
     _has_lock: bool | None = None
     _is_known_versioned = False
-    _said_unseen = False
+    _has_warned_about_uploads = False
 
     def guarantees(self) -> StoreGuarantees:
         support = self.conditional_writes()
         has_lock = self._has_object_lock()
         lock = "Object Lock is enabled on the bucket" if has_lock else "Object Lock was not detected on the bucket"
         return StoreGuarantees(
-            put_if_absent=support is ConditionalWrites.HONOURED,
+            put_if_absent=support is ConditionalWriteSupport.SUPPORTED,
             object_lock=has_lock,
             detail=f"{support.value}; {lock}",
-            can_write=support is not ConditionalWrites.UNKNOWN,
+            can_write=support is not ConditionalWriteSupport.UNKNOWN,
         )
 
     def advice(self) -> str:
@@ -120,7 +120,11 @@ class S3ObjectStore(S3BucketWriter):
         """
         try:
             keeps_versions = self.call("get_bucket_versioning").get("Status") == "Enabled"
-            if not keeps_versions or self._has_object_lock() or _ends_versions(self._lifecycle(), self._folder):
+            if (
+                not keeps_versions
+                or self._has_object_lock()
+                or _expires_noncurrent_versions(self._read_lifecycle_rules(), self._folder)
+            ):
                 return ""
         except StoreUnreachable:
             raise
@@ -138,7 +142,7 @@ class S3ObjectStore(S3BucketWriter):
             f"{json.dumps(rule)}"
         )
 
-    def _lifecycle(self) -> Sequence[Mapping[str, Any]]:
+    def _read_lifecycle_rules(self) -> Sequence[Mapping[str, Any]]:
         try:
             rules: Sequence[Mapping[str, Any]] = self.call("get_bucket_lifecycle_configuration").get("Rules", ())
         except StoreError as error:
@@ -148,11 +152,11 @@ class S3ObjectStore(S3BucketWriter):
         return rules
 
     def check_writable(self, key: str) -> None:
-        check_writable(self, self._checked(key))
+        check_writable(self, self._validate_key(key))
 
     def lifecycle_actions(self) -> tuple[LifecycleAction, ...]:
         try:
-            rules = self._lifecycle()
+            rules = self._read_lifecycle_rules()
         except StoreError as error:
             if _is_unsupported(error):
                 return ()
@@ -182,7 +186,9 @@ class S3ObjectStore(S3BucketWriter):
         return self._is_known_versioned
 
     def list_versioned_folders(self, prefix: str) -> Iterator[str]:
-        pages = self._pages("list_object_versions", checked_folder(prefix, store=self.url()), _VERSIONS, Delimiter="/")
+        pages = self._paginate(
+            "list_object_versions", validate_folder(prefix, store=self.url()), _VERSION_TOKEN_FIELDS, Delimiter="/"
+        )
         try:
             yield from _folder_names(pages, prefix)
         except StoreError as error:
@@ -191,19 +197,19 @@ class S3ObjectStore(S3BucketWriter):
                 raise
 
     def list_hidden(self, prefix: str) -> Iterator[HiddenObject]:
-        pages = self._pages("list_object_versions", checked_prefix(prefix, store=self.url()), _VERSIONS)
+        pages = self._paginate("list_object_versions", validate_prefix(prefix, store=self.url()), _VERSION_TOKEN_FIELDS)
         yield from parse_hidden_objects(pages)
 
     def get_hidden(self, hidden: HiddenObject, *, limit_bytes: int) -> bytes:
-        reader = ObjectReader(self, self._checked(hidden.key), is_large=False, version_id=hidden.version_id)
+        reader = S3ObjectReader(self, self._validate_key(hidden.key), is_large=False, version_id=hidden.version_id)
         return self._read_small(reader, hidden.key, limit_bytes=limit_bytes)
 
     def remove_delete_markers(self, hidden: HiddenObject) -> None:
-        key = self._checked(hidden.key)
+        key = self._validate_key(hidden.key)
         # While versioning is suspended, a new object takes over the version ID "null" from a delete marker.
         if "null" in hidden.marker_ids:
             with contextlib.suppress(ObjectMissing):
-                self.facts(key)
+                self.head_object(key)
                 return
         for marker_id in hidden.marker_ids:
             try:
@@ -211,7 +217,7 @@ class S3ObjectStore(S3BucketWriter):
             except ObjectMissing:
                 continue
             except StoreDenied as error:
-                if error.context.get("code") not in _CODES_OF_A_MISSING_RIGHT:
+                if error.context.get("code") not in _ACCESS_DENIED_CODES:
                     raise
                 raise StoreDenied(
                     "cannot remove the delete marker: access denied (s3:DeleteObjectVersion)",
@@ -221,12 +227,14 @@ class S3ObjectStore(S3BucketWriter):
                 ) from error
 
     def begin_upload(self, key: str) -> S3Upload:
-        return S3Upload(self, self._checked(key))
+        return S3Upload(self, self._validate_key(key))
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
-        return self._read_small(ObjectReader(self, self._checked(key), is_large=False), key, limit_bytes=limit_bytes)
+        return self._read_small(
+            S3ObjectReader(self, self._validate_key(key), is_large=False), key, limit_bytes=limit_bytes
+        )
 
-    def _read_small(self, reader: ObjectReader, key: str, *, limit_bytes: int) -> bytes:
+    def _read_small(self, reader: S3ObjectReader, key: str, *, limit_bytes: int) -> bytes:
         try:
             if reader.size_bytes > limit_bytes:
                 raise StoreError(
@@ -240,43 +248,45 @@ class S3ObjectStore(S3BucketWriter):
 
     @contextmanager
     def read(self, key: str) -> Iterator[Iterator[bytes]]:
-        reader = ObjectReader(self, self._checked(key), is_large=True)
+        reader = S3ObjectReader(self, self._validate_key(key), is_large=True)
         try:
             yield reader.chunks()
         finally:
             reader.close()
 
     def head(self, key: str) -> StoreEntry:
-        return stored_object(key, self.facts(self._checked(key)))
+        return entry_from_head(key, self.head_object(self._validate_key(key)))
 
     def list(self, prefix: str, *, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
         """Yield the objects under `prefix`. S3 returns them in UTF-8 byte order of their keys."""
-        for page in self._pages("list_objects_v2", checked_prefix(prefix, store=self.url()), _OBJECTS):
+        for page in self._paginate("list_objects_v2", validate_prefix(prefix, store=self.url()), _OBJECT_TOKEN_FIELDS):
             for entry in page.get("Contents", ()):
-                if is_key(entry["Key"], has_gaps=self._has_gaps):
+                if is_valid_key(entry["Key"], allow_empty_segments=self._allow_empty_segments):
                     yield StoreEntry(entry["Key"], entry["Size"], entry["LastModified"])
                 elif on_omitted is not None and not entry["Key"].endswith("/"):  # a folder marker is not a file
                     on_omitted(entry["Key"])
 
     def list_folders(self, prefix: str) -> Iterator[str]:
-        pages = self._pages("list_objects_v2", checked_folder(prefix, store=self.url()), _OBJECTS, Delimiter="/")
+        pages = self._paginate(
+            "list_objects_v2", validate_folder(prefix, store=self.url()), _OBJECT_TOKEN_FIELDS, Delimiter="/"
+        )
         yield from _folder_names(pages, prefix)
 
     def delete(self, key: str) -> None:
-        self._checked(key)
-        for _ in range(_MOST_VERSIONS):
+        self._validate_key(key)
+        for _ in range(_MAX_VERSIONS):
             try:
-                head = self.facts(key)
+                head = self.head_object(key)
             except ObjectMissing:
                 return
-            self._need_unlocked(key, head)
+            self._raise_if_locked(key, head)
             version = head.get("VersionId")
             if not version or version == "null" or not self._has_object_lock():
                 self.call("delete_object", key=key)
                 return
             self._delete_version(key, version, has_retention="ObjectLockMode" in head)
         raise StoreError(
-            f"cannot delete the object: it has more than {_MOST_VERSIONS} versions",
+            f"cannot delete the object: it has more than {_MAX_VERSIONS} versions",
             subject=self.url(key),
             next_step="Another client is repeatedly writing this object. Check the store's access log to identify "
             "the client.",
@@ -288,9 +298,9 @@ class S3ObjectStore(S3BucketWriter):
         If listing uploads is unsupported or not permitted, a warning is logged once and nothing is yielded, so that
         snapshot deletion can continue.
         """
-        pages = self._pages(
+        pages = self._paginate(
             "list_multipart_uploads",
-            checked_prefix(prefix, store=self.url()),
+            validate_prefix(prefix, store=self.url()),
             {"KeyMarker": "NextKeyMarker", "UploadIdMarker": "NextUploadIdMarker"},
         )
         try:
@@ -299,24 +309,24 @@ class S3ObjectStore(S3BucketWriter):
                 if page.get("IsTruncated") and not (uploads or page.get("NextKeyMarker")):
                     return  # the store misinterpreted the request and listed objects
                 for entry in uploads:
-                    if entry["Key"].startswith(prefix) and is_key(entry["Key"]):
-                        yield UnfinishedUpload(key=entry["Key"], token=entry["UploadId"], begun_at=entry["Initiated"])
+                    if entry["Key"].startswith(prefix) and is_valid_key(entry["Key"]):
+                        yield UnfinishedUpload(key=entry["Key"], token=entry["UploadId"], started_at=entry["Initiated"])
         except StoreError as error:
-            if _lacks_list(error):
-                self._say_that_uploads_are_unseen(error)
+            if _is_listing_unavailable(error):
+                self._warn_cannot_list_uploads(error)
             elif error.context.get("code") != "NoSuchUpload":  # rclone's response if there are no uploads
                 raise
 
     def abort_unfinished(self, upload: UnfinishedUpload) -> None:
         try:
-            self.call("abort_multipart_upload", key=self._checked(upload.key), UploadId=upload.token)
+            self.call("abort_multipart_upload", key=self._validate_key(upload.key), UploadId=upload.token)
         except StoreError as error:
             if error.context.get("code") != "NoSuchUpload":
                 raise
 
-    def _pages(
+    def _paginate(
         self, operation: str, prefix: str, token_fields: Mapping[str, str], **parameters: Any
-    ) -> Iterator[BucketAnswer]:
+    ) -> Iterator[S3Response]:
         """Yield each page of a paginated list operation.
 
         `token_fields` maps each pagination parameter to the response field that contains its next value.
@@ -340,10 +350,10 @@ class S3ObjectStore(S3BucketWriter):
                     ),
                 )
 
-    def _say_that_uploads_are_unseen(self, error: StoreError) -> None:
+    def _warn_cannot_list_uploads(self, error: StoreError) -> None:
         with self._mutex:
-            should_warn = not self._said_unseen
-            self._said_unseen = True
+            should_warn = not self._has_warned_about_uploads
+            self._has_warned_about_uploads = True
         if should_warn:
             self.events.emit(
                 "store.uploads_unseen",
@@ -373,7 +383,7 @@ class S3ObjectStore(S3BucketWriter):
                     self._has_lock = False
             return self._has_lock
 
-    def _need_unlocked(self, key: str, head: BucketAnswer) -> None:
+    def _raise_if_locked(self, key: str, head: S3Response) -> None:
         until = head.get("ObjectLockRetainUntilDate")
         if head.get("ObjectLockLegalHoldStatus") == "ON":
             raise ObjectLocked(
@@ -394,7 +404,7 @@ class S3ObjectStore(S3BucketWriter):
                 subject=self.url(key),
                 next_step="No action is required. The first retention run after the lock expires will delete the "
                 "object.",
-                context={"locked_until": exact_time_document(until), "mode": str(head.get("ObjectLockMode"))},
+                context={"locked_until": format_rfc3339_exact(until), "mode": str(head.get("ObjectLockMode"))},
             )
 
     def _delete_version(self, key: str, version: str, *, has_retention: bool) -> None:

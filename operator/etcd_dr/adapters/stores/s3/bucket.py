@@ -35,10 +35,10 @@ from urllib.parse import urlencode
 import crc32c
 
 from etcd_dr.adapters.context import CancellablePause, CancellationSwitch, NoEvents
-from etcd_dr.adapters.local_files import read_named
-from etcd_dr.adapters.stores.s3.client import build_client, open_session, region_is_borrowed
-from etcd_dr.adapters.stores.s3.credentials import uses_files
-from etcd_dr.adapters.stores.s3.failures import LIBRARY_ERRORS, NOTHING_MET, translated
+from etcd_dr.adapters.local_files import read_user_file
+from etcd_dr.adapters.stores.s3.client import build_client, is_region_inherited, open_session
+from etcd_dr.adapters.stores.s3.credentials import uses_credential_files
+from etcd_dr.adapters.stores.s3.failures import CONNECT_ERROR_NAMES, LIBRARY_ERRORS, translate_error
 from etcd_dr.config.stores import S3Section
 from etcd_dr.domain.text import as_utf8
 from etcd_dr.errors import (
@@ -54,32 +54,32 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, Clock, EventSink, Pause
 from etcd_dr.ports.object_store import PresignedUrl, StoreEntry
 
-_TRIES_WITHIN_A_CALL = 3
-_FIRST_PAUSE_SECONDS = 0.5
-_GROWTH = 4.0
-_LONGEST_PAUSE_SECONDS = 30.0
-_LEFT_FOR_THE_LAST_TRY = 0.05
+_ATTEMPTS_PER_CALL_TIMEOUT = 3
+_INITIAL_DELAY_SECONDS = 0.5
+_BACKOFF_FACTOR = 4.0
+_MAX_DELAY_SECONDS = 30.0
+_LAST_ATTEMPT_BUDGET_FRACTION = 0.05
 OUTAGE_SECONDS = 30.0
 """Duration after which a failure counts as an outage. With the default settings, uploads retry for longer."""
-_TRIES_AFTER_AN_OUTAGE = 2
-_WRONG_ADDRESS_SECONDS = 3.0
-Parameters = dict[str, Any]
+_ATTEMPTS_DURING_OUTAGE = 2
+_FAIL_FAST_SECONDS = 3.0
+S3Parameters = dict[str, Any]
 T = TypeVar("T")
-KINDS = ("crc32c", "md5", "none")
+CHECKSUM_ALGORITHMS = ("crc32c", "md5", "none")
 """Checksum algorithms in order of preference."""
-STATUSES_OF_REFUSAL = {400, 405, 501}
+UNSUPPORTED_STATUSES = {400, 405, 501}
 """HTTP status codes that stores return for unsupported headers or requests."""
-BucketAnswer = Mapping[str, Any]
-WRITE_MARK = "etcd-dr-write"
+S3Response = Mapping[str, Any]
+WRITE_ID_KEY = "etcd-dr-write"
 """Metadata key for a random write ID, which shows whether a write succeeded if its response was lost."""
 CHUNK_BYTES = 1024 * 1024
-_MAKES_OBJECTS = frozenset({"put_object", "create_multipart_upload", "upload_part", "complete_multipart_upload"})
+_UPLOAD_OPERATIONS = frozenset({"put_object", "create_multipart_upload", "upload_part", "complete_multipart_upload"})
 """Operations that are retried for longer, because a failure would discard the data uploaded so far."""
-_REFUSALS_OF_A_REGION = frozenset({"InvalidRegionName", "AuthorizationHeaderMalformed", "400"})
+_REGION_ERROR_CODES = frozenset({"InvalidRegionName", "AuthorizationHeaderMalformed", "400"})
 """Error codes for a rejected region. HEAD responses have no error code, so botocore reports the HTTP status."""
-_WORTH_A_WORD_SECONDS = 1.0
+_LOG_DELAY_THRESHOLD_SECONDS = 1.0
 """Retry delays longer than this are logged, so that the user knows why the command is waiting."""
-_BREAKS_WITHOUT_PROGRESS = 2
+_MAX_RESUMES_WITHOUT_PROGRESS = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,7 +90,7 @@ class RetryPolicy:
     if there is no limit.
     """
 
-    silence_seconds: float
+    idle_timeout_seconds: float
     attempts: int
     budget_seconds: float | None = None
 
@@ -98,47 +98,49 @@ class RetryPolicy:
     def for_calls(cls, section: S3Section) -> RetryPolicy:
         """Return the policy for short requests, such as listings and metadata reads."""
         budget = section.call_timeout.total_seconds()
-        idle_timeout = min(section.read_timeout.total_seconds(), budget / _TRIES_WITHIN_A_CALL)
+        idle_timeout = min(section.read_timeout.total_seconds(), budget / _ATTEMPTS_PER_CALL_TIMEOUT)
         return cls(idle_timeout, section.attempts, budget)
 
     @classmethod
-    def for_objects(cls, section: S3Section) -> RetryPolicy:
+    def for_transfers(cls, section: S3Section) -> RetryPolicy:
         """Return the policy for uploads and snapshot downloads."""
         return cls(section.read_timeout.total_seconds(), section.attempts)
 
-    def after_an_outage(self) -> RetryPolicy:
+    def during_outage(self) -> RetryPolicy:
         """Return a copy with fewer attempts, for use while the store is known to be down."""
-        return replace(self, attempts=min(self.attempts, _TRIES_AFTER_AN_OUTAGE))
+        return replace(self, attempts=min(self.attempts, _ATTEMPTS_DURING_OUTAGE))
 
-    def with_a_wrong_address(self) -> RetryPolicy:
+    def fail_fast(self) -> RetryPolicy:
         """Return a copy with a short time limit, for an endpoint that has never accepted a connection."""
-        return replace(self, budget_seconds=min(self.budget_seconds or _WRONG_ADDRESS_SECONDS, _WRONG_ADDRESS_SECONDS))
+        return replace(self, budget_seconds=min(self.budget_seconds or _FAIL_FAST_SECONDS, _FAIL_FAST_SECONDS))
 
-    def silence_of_try(self, *, spent_seconds: float) -> float:
+    def attempt_timeout(self, *, elapsed_seconds: float) -> float:
         """Return the idle timeout for an attempt that starts `elapsed_seconds` after the first attempt."""
         if self.budget_seconds is None:
-            return self.silence_seconds
-        minimum = self.budget_seconds * _LEFT_FOR_THE_LAST_TRY
-        return min(self.silence_seconds, max(self.budget_seconds - spent_seconds, minimum))
+            return self.idle_timeout_seconds
+        minimum = self.budget_seconds * _LAST_ATTEMPT_BUDGET_FRACTION
+        return min(self.idle_timeout_seconds, max(self.budget_seconds - elapsed_seconds, minimum))
 
-    def pause_after(self, tries: int, *, spent_seconds: float, last_seconds: float) -> float | None:
+    def retry_delay(self, attempt: int, *, elapsed_seconds: float, last_attempt_seconds: float) -> float | None:
         """Return the delay in seconds before the next attempt, or None to stop retrying.
 
         `elapsed_seconds` includes all attempts and delays so far. The next attempt is assumed to take
         `last_attempt_seconds`, and the delay is shortened so that it fits within the budget.
         """
-        if tries >= self.attempts:
+        if attempt >= self.attempts:
             return None
-        pause = min(_FIRST_PAUSE_SECONDS * _GROWTH ** (tries - 1), _LONGEST_PAUSE_SECONDS)
+        pause = min(_INITIAL_DELAY_SECONDS * _BACKOFF_FACTOR ** (attempt - 1), _MAX_DELAY_SECONDS)
         if self.budget_seconds is None:
             return pause
         available_seconds = (
-            self.budget_seconds - spent_seconds - max(last_seconds, self.budget_seconds * _LEFT_FOR_THE_LAST_TRY)
+            self.budget_seconds
+            - elapsed_seconds
+            - max(last_attempt_seconds, self.budget_seconds * _LAST_ATTEMPT_BUDGET_FRACTION)
         )
         return min(pause, available_seconds) if available_seconds > 0 else None
 
 
-class Checksums:
+class ChecksumNegotiator:
     """Selects the checksum algorithm for uploads to a bucket. This class is thread-safe.
 
     An explicitly configured algorithm is always used. Otherwise, CRC32C is preferred because the store saves it with
@@ -155,27 +157,27 @@ class Checksums:
             )
         self._section = section
         self._events = events
-        self._kinds: tuple[str, ...] = (section.checksums,)
+        self._algorithms: tuple[str, ...] = (section.checksums,)
         if "checksums" not in section.model_fields_set:
-            self._kinds = KINDS[:-1] if section.locks_objects else KINDS
+            self._algorithms = CHECKSUM_ALGORITHMS[:-1] if section.locks_objects else CHECKSUM_ALGORITHMS
 
-    def sending(self, request: Callable[[str], T]) -> T:
+    def send(self, request: Callable[[str], T]) -> T:
         """Call `request` with each checksum algorithm until one is accepted, and return the response.
 
         Most rejections are unrelated to checksums, so an algorithm is dropped for future requests only if a fallback
         succeeds. Raises the first error if all algorithms fail.
         """
         first_error: StoreMisconfigured | None = None
-        for index, algorithm in enumerate(algorithms := self._kinds):
+        for index, algorithm in enumerate(algorithms := self._algorithms):
             try:
                 response = request(algorithm)
             except StoreMisconfigured as error:
                 first_error = first_error or error
-                if error.context.get("status") not in STATUSES_OF_REFUSAL:
+                if error.context.get("status") not in UNSUPPORTED_STATUSES:
                     break
                 continue
             if first_error is not None:
-                self._kinds = algorithms[index:]
+                self._algorithms = algorithms[index:]
                 self._events.emit(
                     "store.checksums_refused",
                     store=f"s3://{self._section.bucket}/",
@@ -186,7 +188,7 @@ class Checksums:
         raise first_error or AssertionError("the list of checksum algorithms is empty")
 
 
-def checksum(body: bytes | bytearray, algorithm: str) -> Parameters:
+def checksum_parameters(body: bytes | bytearray, algorithm: str) -> S3Parameters:
     """Return the request parameters that contain the checksum of `body`."""
     match algorithm:
         case "crc32c":
@@ -217,29 +219,29 @@ class S3Bucket:
     ) -> None:
         self.section = section
         self.events: EventSink = events or NoEvents()
-        self.checksums = Checksums(section, events=self.events)
-        self.access: Parameters = {}
+        self.checksums = ChecksumNegotiator(section, events=self.events)
+        self.sse_c_parameters: S3Parameters = {}
         """SSE-C parameters, which must accompany every object read and part upload."""
         if section.sse_customer_key_file is not None:
             # botocore adds the MD5 of the key and encodes both (handlers.py, sse_md5).
-            key = _read_key(section.sse_customer_key_file)
-            self.access = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": key}
+            key = _read_sse_c_key(section.sse_customer_key_file)
+            self.sse_c_parameters = {"SSECustomerAlgorithm": "AES256", "SSECustomerKey": key}
         self._clock = clock
         self._cancellation = cancellation or CancellationSwitch()
         self._pause = pause or CancellablePause(self._cancellation)
-        self._may_be_wrong = is_awaited
+        self._should_fail_fast = is_awaited
         """True if the command is interactive and the endpoint has not yet accepted a connection."""
         self._is_known_to_exist = False
-        self._is_given_up = False
+        self._is_in_outage = False
         """True if an outage exhausted a request's retries and the store has not responded since."""
-        self.for_calls = RetryPolicy.for_calls(section)
-        self.for_objects = RetryPolicy.for_objects(section)
-        self._try = threading.local()
-        with self.translating("create_client"):
+        self.call_policy = RetryPolicy.for_calls(section)
+        self.transfer_policy = RetryPolicy.for_transfers(section)
+        self._current_attempt = threading.local()
+        with self.translate_errors("create_client"):
             self._session = open_session(section)
             self._client = build_client(self._session, section)
-            self._borrows_region = region_is_borrowed(self._session, section)
-        if section.credential_paths and not uses_files(section):
+            self._is_region_inherited = is_region_inherited(self._session, section)
+        if section.credential_paths and not uses_credential_files(section):
             paths = ", ".join(map(str, section.credential_paths))
             self.events.emit(
                 "store.keys_from_environment",
@@ -247,26 +249,26 @@ class S3Bucket:
                 store=self.url(),
                 reason=f"credential files not found ({paths}), using AWS_ACCESS_KEY_ID from the environment",
             )
-        self._client.meta.events.register_first("before-call.s3", self._bound_silence)
+        self._client.meta.events.register_first("before-call.s3", self._set_read_timeout)
 
-    def _call_with_usual_region(
-        self, operation: str, key: str, parameters: Parameters, *, refusal: StoreError
-    ) -> BucketAnswer:
+    def _retry_with_default_region(
+        self, operation: str, key: str, parameters: S3Parameters, *, first_error: StoreError
+    ) -> S3Response:
         """Retry a request with the default signing region, and keep that region unless it is also rejected.
 
         EKS pods always have an AWS region in their environment, but Cloudflare R2 and Garage reject AWS regions.
         """
         previous_client = self._client
-        self._borrows_region = False
-        self._client = build_client(self._session, self.section, borrows_region=False)
-        self._client.meta.events.register_first("before-call.s3", self._bound_silence)
+        self._is_region_inherited = False
+        self._client = build_client(self._session, self.section, inherit_region=False)
+        self._client.meta.events.register_first("before-call.s3", self._set_read_timeout)
         try:
             return self._call_once(operation, key, parameters)
         except StoreError as error:
-            if error.context.get("code") not in _REFUSALS_OF_A_REGION:
+            if error.context.get("code") not in _REGION_ERROR_CODES:
                 raise
             self._client = previous_client
-            raise refusal from error
+            raise first_error from error
 
     def url(self, key: str = "") -> str:
         return f"s3://{self.section.bucket}/{key}"
@@ -280,9 +282,9 @@ class S3Bucket:
         *,
         key: str = "",
         retry_policy: RetryPolicy | None = None,
-        is_over: Callable[[], bool] = lambda: False,
+        is_abandoned: Callable[[], bool] = lambda: False,
         **parameters: Any,
-    ) -> BucketAnswer:
+    ) -> S3Response:
         """Call the boto3 client method `operation` with retries, and return its response.
 
         The default `retry_policy` depends on whether the operation is part of an upload. Retries stop as soon as
@@ -291,79 +293,81 @@ class S3Bucket:
         Raises Cancelled if cancellation interrupts a retry delay. Cleanup requests that are sent after cancellation get
         one attempt and raise their own errors.
         """
-        retry_policy = retry_policy or (self.for_objects if operation in _MAKES_OBJECTS else self.for_calls)
-        if self._is_given_up:
-            retry_policy = retry_policy.after_an_outage()
+        retry_policy = retry_policy or (self.transfer_policy if operation in _UPLOAD_OPERATIONS else self.call_policy)
+        if self._is_in_outage:
+            retry_policy = retry_policy.during_outage()
         started_at = self._clock.monotonic()
         for attempt in count(1):
             attempt_started_at = self._clock.monotonic()
-            self._try.idle_timeout_seconds = retry_policy.silence_of_try(spent_seconds=attempt_started_at - started_at)
+            self._current_attempt.idle_timeout_seconds = retry_policy.attempt_timeout(
+                elapsed_seconds=attempt_started_at - started_at
+            )
             try:
                 return self._call_once(operation, key, parameters)
             except StoreUnreachable as error:
                 now = self._clock.monotonic()
-                self._may_be_wrong &= error.context.get("error") in NOTHING_MET
-                effective_policy = retry_policy.with_a_wrong_address() if self._may_be_wrong else retry_policy
-                pause = effective_policy.pause_after(
-                    attempt, spent_seconds=now - started_at, last_seconds=now - attempt_started_at
+                self._should_fail_fast &= error.context.get("error") in CONNECT_ERROR_NAMES
+                effective_policy = retry_policy.fail_fast() if self._should_fail_fast else retry_policy
+                pause = effective_policy.retry_delay(
+                    attempt, elapsed_seconds=now - started_at, last_attempt_seconds=now - attempt_started_at
                 )
-                if pause is None or is_over() or self._cancellation.is_cancelled:
-                    self._is_given_up |= self._may_be_wrong or now - started_at > OUTAGE_SECONDS
+                if pause is None or is_abandoned() or self._cancellation.is_cancelled:
+                    self._is_in_outage |= self._should_fail_fast or now - started_at > OUTAGE_SECONDS
                     raise
-                if pause > _WORTH_A_WORD_SECONDS:
-                    self._say_that_we_wait(error, tries=attempt, pause=pause)
+                if pause > _LOG_DELAY_THRESHOLD_SECONDS:
+                    self._log_retry(error, attempt=attempt, pause=pause)
                 self._pause(pause)
-                if is_over():
+                if is_abandoned():
                     raise
         raise AssertionError("unreachable code")
 
-    def _call_once(self, operation: str, key: str, parameters: Parameters) -> BucketAnswer:
+    def _call_once(self, operation: str, key: str, parameters: S3Parameters) -> S3Response:
         location = {"Key": key} if key else {}
         try:
-            with self.translating(operation, key=key):
-                response: BucketAnswer = getattr(self._client, operation)(
+            with self.translate_errors(operation, key=key):
+                response: S3Response = getattr(self._client, operation)(
                     Bucket=self.section.bucket, **location, **parameters
                 )
         except StoreUnreachable:
             raise
         except StoreError as error:
-            if self._borrows_region and error.context.get("code") in _REFUSALS_OF_A_REGION:
-                return self._call_with_usual_region(operation, key, parameters, refusal=error)
-            self._is_given_up = self._may_be_wrong = False
+            if self._is_region_inherited and error.context.get("code") in _REGION_ERROR_CODES:
+                return self._retry_with_default_region(operation, key, parameters, first_error=error)
+            self._is_in_outage = self._should_fail_fast = False
             raise
-        self._is_given_up = self._may_be_wrong = False
+        self._is_in_outage = self._should_fail_fast = False
         return response
 
-    def _say_that_we_wait(self, error: StoreUnreachable, *, tries: int, pause: float) -> None:
+    def _log_retry(self, error: StoreUnreachable, *, attempt: int, pause: float) -> None:
         self.events.emit(
             "store.waits",
             level="warning",
             store=self.url(),
-            attempt=tries,
+            attempt=attempt,
             error_code=error.code,
             reason=error.message,
             again_in_seconds=round(pause, 1),
         )
 
-    def _bound_silence(self, context: Parameters, **_kwargs: object) -> None:
+    def _set_read_timeout(self, context: S3Parameters, **_kwargs: object) -> None:
         """Set the read timeout for the current attempt. See `_get_request_timeout` in botocore/httpsession.py."""
-        context["read_timeout"] = self._try.idle_timeout_seconds
+        context["read_timeout"] = self._current_attempt.idle_timeout_seconds
 
     @contextmanager
-    def translating(self, operation: str, *, key: str = "") -> Iterator[None]:
+    def translate_errors(self, operation: str, *, key: str = "") -> Iterator[None]:
         """Convert library exceptions raised in the `with` block to StoreError."""
         try:
             yield
         except LIBRARY_ERRORS as error:
-            raise translated(error, section=self.section, operation=operation, key=key, now=self.now()) from error
+            raise translate_error(error, section=self.section, operation=operation, key=key, now=self.now()) from error
 
-    def facts(self, key: str, *, retry_policy: RetryPolicy | None = None) -> BucketAnswer:
+    def head_object(self, key: str, *, retry_policy: RetryPolicy | None = None) -> S3Response:
         """Return the HeadObject response for `key`.
 
         HEAD also returns 404 if the bucket is missing, so the first 404 triggers a check that the bucket exists.
         """
         try:
-            return self.call("head_object", key=key, retry_policy=retry_policy, **self.access)
+            return self.call("head_object", key=key, retry_policy=retry_policy, **self.sse_c_parameters)
         except ObjectMissing:
             if not self._is_known_to_exist:
                 with contextlib.suppress(StoreDenied):  # a 403 implies that the bucket exists
@@ -376,29 +380,29 @@ class S3Bucket:
 
         The URL expires after `seconds` or when the credentials expire, whichever comes first.
         """
-        if self.access:
+        if self.sse_c_parameters:
             raise StoreError(
                 "cannot use a presigned URL with SSE-C: this would expose the encryption key for all snapshots",
                 subject=self.url(key),
             )
         bundle = self.section.ca_file or os.environ.get("AWS_CA_BUNDLE")
-        with self.translating("get_object", key=key):
+        with self.translate_errors("get_object", key=key):
             location = {"Bucket": self.section.bucket, "Key": key}
             url = self._client.generate_presigned_url("get_object", Params=location, ExpiresIn=seconds)
 
         ca_pem = b""
         if bundle:
             next_step = hint("Check the path and its permissions:", ShellCommand(f"ls -lL {shlex.quote(str(bundle))}"))
-            ca_pem = read_named(Path(bundle), next_step=next_step)
+            ca_pem = read_user_file(Path(bundle), next_step=next_step)
         return PresignedUrl(url, ca_pem.decode("ascii", errors="ignore"))  # PEM comments may contain non-ASCII text
 
     def close(self) -> None:
         self._client.close()
 
-    def for_creation(self, *, mark: str) -> Parameters:
+    def creation_parameters(self, *, write_id: str) -> S3Parameters:
         """Return the request parameters for creating an object. Any retention period starts now."""
         section = self.section
-        parameters = {"Metadata": {WRITE_MARK: mark}, **self.encryption()}
+        parameters = {"Metadata": {WRITE_ID_KEY: write_id}, **self.encryption_parameters()}
         if section.object_lock_legal_hold:
             parameters["ObjectLockLegalHoldStatus"] = "ON"
         if section.object_lock_for is not None:
@@ -410,15 +414,15 @@ class S3Bucket:
             parameters["Tagging"] = urlencode(sorted(section.tags.items()))
         return parameters
 
-    def encryption(self) -> Parameters:
+    def encryption_parameters(self) -> S3Parameters:
         """Return the server-side encryption parameters for a new object."""
         if self.section.sse in (None, "customer"):
-            return dict(self.access)
+            return dict(self.sse_c_parameters)
         key_id = self.section.sse_kms_key_id
         return {"ServerSideEncryption": self.section.sse} | ({"SSEKMSKeyId": key_id} if key_id else {})
 
 
-def _read_key(path: Path) -> bytes:
+def _read_sse_c_key(path: Path) -> bytes:
     try:
         raw = path.read_bytes()
     except OSError as error:
@@ -448,7 +452,7 @@ def _read_key(path: Path) -> bytes:
     return key
 
 
-def stored_object(key: str, response: BucketAnswer) -> StoreEntry:
+def entry_from_head(key: str, response: S3Response) -> StoreEntry:
     """Convert a HeadObject response to a `StoreEntry`.
 
     `locked_until` is None if the credentials do not allow reading the object's retention.
@@ -461,7 +465,7 @@ def stored_object(key: str, response: BucketAnswer) -> StoreEntry:
     )
 
 
-class ObjectReader:
+class S3ObjectReader:
     """Downloads an object, and resumes the download if the connection fails.
 
     Resumed requests use If-Match to detect a replaced object. A truncated download always raises an error. `is_large`
@@ -472,10 +476,10 @@ class ObjectReader:
         self._bucket = bucket
         self._key = key
         self._is_large = is_large
-        self._access = bucket.access | ({"VersionId": version_id} if version_id else {})
-        self._answer = self._get()
-        self.size_bytes = int(self._answer["ContentLength"])
-        self._etag = str(self._answer.get("ETag") or "")
+        self._parameters = bucket.sse_c_parameters | ({"VersionId": version_id} if version_id else {})
+        self._response = self._get()
+        self.size_bytes = int(self._response["ContentLength"])
+        self._etag = str(self._response.get("ETag") or "")
         self._position = 0
 
     def chunks(self) -> Iterator[bytes]:
@@ -486,7 +490,7 @@ class ObjectReader:
                 chunk = self._read()
             except StoreUnreachable:
                 failures += 1
-                if failures > _BREAKS_WITHOUT_PROGRESS or not self._etag:
+                if failures > _MAX_RESUMES_WITHOUT_PROGRESS or not self._etag:
                     raise
                 self._resume()
                 continue
@@ -496,17 +500,17 @@ class ObjectReader:
 
     def close(self) -> None:
         with contextlib.suppress(*LIBRARY_ERRORS):  # the connection is being discarded anyway
-            self._answer["Body"].close()
+            self._response["Body"].close()
 
-    def _get(self, **range_parameters: Any) -> BucketAnswer:
-        retry_policy = self._bucket.for_objects if self._is_large else None
+    def _get(self, **range_parameters: Any) -> S3Response:
+        retry_policy = self._bucket.transfer_policy if self._is_large else None
         return self._bucket.call(
-            "get_object", key=self._key, retry_policy=retry_policy, **range_parameters, **self._access
+            "get_object", key=self._key, retry_policy=retry_policy, **range_parameters, **self._parameters
         )
 
     def _read(self) -> bytes:
-        with self._bucket.translating("get_object", key=self._key):
-            chunk: bytes = self._answer["Body"].read(min(CHUNK_BYTES, self.size_bytes - self._position))
+        with self._bucket.translate_errors("get_object", key=self._key):
+            chunk: bytes = self._response["Body"].read(min(CHUNK_BYTES, self.size_bytes - self._position))
         if not chunk:
             raise StoreUnreachable(
                 f"the download ended unexpectedly ({self.size_bytes - self._position} of {self.size_bytes} bytes "
@@ -527,7 +531,7 @@ class ObjectReader:
                 subject=self._bucket.url(self._key),
                 next_step="Try again, and check whether another client is writing to this bucket.",
             ) from error
-        self._answer = response
+        self._response = response
         if response.get("ContentRange") != f"bytes {self._position}-{self.size_bytes - 1}/{self.size_bytes}":
             raise StoreUnreachable(
                 "the connection was lost, and the store does not support resuming a download",

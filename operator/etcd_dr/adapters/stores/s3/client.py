@@ -27,24 +27,24 @@ from botocore.loaders import Loader
 from botocore.utils import parse_timestamp
 
 from etcd_dr import __version__
-from etcd_dr.adapters.stores.s3.credentials import FileCredentials, uses_files
+from etcd_dr.adapters.stores.s3.credentials import FileCredentials, uses_credential_files
 from etcd_dr.adapters.stores.s3.transport import configure_transport
 from etcd_dr.config.stores import S3Section
 from etcd_dr.errors import ConfigError
 from etcd_dr.hints import ShellCommand, hint
 
-REGION_OF_OTHER_STORES = "us-east-1"
+DEFAULT_SIGNING_REGION = "us-east-1"
 """Signing region for a custom endpoint if none is configured. Most stores other than AWS ignore the region."""
 
 
-class Descriptions(Loader):  # type: ignore[misc]  # botocore has no type annotations
+class ServiceModelLoader(Loader):  # type: ignore[misc]  # botocore has no type annotations
     """A botocore model loader that lists the services without opening all 400 service directories."""
 
     def list_available_services(self, type_name: str) -> list[str]:  # noqa: ARG002 - S3 and STS have all model types
         return [service.name for directory in self.search_paths for service in Path(directory).glob("*/")]
 
 
-_DESCRIPTIONS = Descriptions()
+_MODEL_LOADER = ServiceModelLoader()
 """The loader is shared by all sessions, because the S3 model is slow to load and uses about 12 MB."""
 
 
@@ -53,14 +53,14 @@ def open_session(section: S3Section) -> Any:
 
     botocore reads only AWS_DEFAULT_REGION. This function gives precedence to AWS_REGION, as other AWS tools do.
     """
-    if uses_files(section):
+    if uses_credential_files(section):
         session = botocore.session.Session()
         session.register_component("credential_provider", CredentialResolver([FileCredentials(section)]))
     else:
         session = botocore.session.Session(profile=section.profile)
     if region := os.environ.get("AWS_REGION"):
         session.set_config_variable("region", region)
-    session.register_component("data_loader", _DESCRIPTIONS)
+    session.register_component("data_loader", _MODEL_LOADER)
     session.get_component("response_parser_factory").set_parser_defaults(timestamp_parser=parse_time)
     return boto3.Session(botocore_session=session)
 
@@ -79,7 +79,9 @@ def parse_time(text: Any) -> datetime:
     return timestamp
 
 
-def _read_contents(response_dict: dict[str, Any], customized_response_dict: dict[str, Any], **_kwargs: object) -> None:
+def _parse_listing_contents(
+    response_dict: dict[str, Any], customized_response_dict: dict[str, Any], **_kwargs: object
+) -> None:
     """Parse the objects in a ListObjectsV2 response, six times faster than botocore does.
 
     This `before-parse` hook removes the parsed elements from the body. It leaves unexpected responses unchanged.
@@ -102,27 +104,27 @@ def _read_contents(response_dict: dict[str, Any], customized_response_dict: dict
             customized_response_dict["Contents"] = objects
 
 
-def region_is_borrowed(session: Any, section: S3Section) -> bool:
+def is_region_inherited(session: Any, section: S3Section) -> bool:
     """Return whether a custom endpoint inherits a region from the AWS environment, which it may not support."""
-    return bool(section.endpoint) and not section.region and session.region_name not in (None, REGION_OF_OTHER_STORES)
+    return bool(section.endpoint) and not section.region and session.region_name not in (None, DEFAULT_SIGNING_REGION)
 
 
-def build_client(session: Any, section: S3Section, *, borrows_region: bool = True) -> Any:
+def build_client(session: Any, section: S3Section, *, inherit_region: bool = True) -> Any:
     """Create an S3 client with retries disabled.
 
     If `section` has no region, the session's region is used. Set `inherit_region` to False to disable this fallback for
     a custom endpoint. Raises ConfigError if the CA bundle is unusable. Errors from boto3 are not translated.
     """
-    region = section.region or (session.region_name if borrows_region or not section.endpoint else None)
+    region = section.region or (session.region_name if inherit_region or not section.endpoint else None)
     s3: dict[str, object] = {"addressing_style": _addressing_style(section)}
     if section.checksums != "none" and not (section.endpoint or "").startswith("http://"):
         # TLS and the checksum already protect the body, so signing it would waste CPU time.
         s3["payload_signing_enabled"] = False
     client = session.client(
         "s3",
-        region_name=region or (REGION_OF_OTHER_STORES if section.endpoint else None),
+        region_name=region or (DEFAULT_SIGNING_REGION if section.endpoint else None),
         endpoint_url=section.endpoint,
-        verify=_checked_bundle(section.ca_file) if section.ca_file else None,
+        verify=_validate_ca_bundle(section.ca_file) if section.ca_file else None,
         config=Config(
             signature_version="s3v4",
             connect_timeout=section.connect_timeout.total_seconds(),
@@ -139,7 +141,7 @@ def build_client(session: Any, section: S3Section, *, borrows_region: bool = Tru
     )
     if ":" in section.bucket:  # botocore rejects Ceph's TENANT:BUCKET syntax
         client.meta.events.unregister("before-parameter-build.s3", validate_bucket_name)
-    client.meta.events.register("before-parse.s3.ListObjectsV2", _read_contents)
+    client.meta.events.register("before-parse.s3.ListObjectsV2", _parse_listing_contents)
     configure_transport(client, section)
     return client
 
@@ -151,7 +153,7 @@ def _addressing_style(section: S3Section) -> str:
     return "virtual" if section.endpoint else "auto"
 
 
-def _checked_bundle(path: Path) -> str:
+def _validate_ca_bundle(path: Path) -> str:
     try:
         ssl.create_default_context(cafile=str(path))
     except (OSError, ssl.SSLError) as error:

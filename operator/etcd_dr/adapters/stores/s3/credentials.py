@@ -28,8 +28,8 @@ _SECRET_NAMES = ("aws_secret_access_key", "secret_access_key", "secretkey", "sec
 _TOKEN_NAMES = ("aws_session_token", "session_token", "aws_security_token")
 _QUOTED_VALUE = re.compile(r"""(["'])(.*?)\1\s*(?:[#;].*)?""")
 _COMMENT = re.compile(r"\s[#;].*|^[#;](?:\s.*)?$")
-_READS_UNTIL_QUIET = 3
-_Stamp = list[tuple[int, ...]]
+_MAX_READ_ATTEMPTS = 3
+_FileVersions = list[tuple[int, ...]]
 _Keys = tuple[str, str, str | None]
 """The access key, secret key and optional session token. Never log these values."""
 
@@ -45,7 +45,7 @@ class FileCredentials(Credentials):  # type: ignore[misc]  # botocore has no typ
     def __init__(self, section: S3Section) -> None:
         self._section = section
         self._mutex = threading.Lock()
-        self._stamp, keys = _read_when_quiet(section)
+        self._file_versions, keys = _read_consistent_keys(section)
         super().__init__(*keys, method=self.METHOD)
 
     def load(self) -> FileCredentials:
@@ -53,30 +53,30 @@ class FileCredentials(Credentials):  # type: ignore[misc]  # botocore has no typ
 
     def get_frozen_credentials(self) -> ReadOnlyCredentials:
         with self._mutex:
-            self._follow_files()
+            self._reload_if_changed()
             return super().get_frozen_credentials()
 
-    def _follow_files(self) -> None:
+    def _reload_if_changed(self) -> None:
         try:
-            if _stamp(self._section) == self._stamp:
+            if _stat_files(self._section) == self._file_versions:
                 return
-            self._stamp, keys = _read_when_quiet(self._section)
+            self._file_versions, keys = _read_consistent_keys(self._section)
         except (OSError, ConfigError):
             return
         self.access_key, self.secret_key, self.token = keys
 
 
-def _stamp(section: S3Section) -> _Stamp:
+def _stat_files(section: S3Section) -> _FileVersions:
     stats = [path.stat() for path in section.credential_paths]
     return [(stat.st_dev, stat.st_ino, stat.st_mtime_ns, stat.st_size) for stat in stats]
 
 
-def _read_when_quiet(section: S3Section) -> tuple[_Stamp, _Keys]:
+def _read_consistent_keys(section: S3Section) -> tuple[_FileVersions, _Keys]:
     try:
-        for _ in range(_READS_UNTIL_QUIET):
-            before = _stamp(section)
-            keys = _read(section)
-            if _stamp(section) == before:
+        for _ in range(_MAX_READ_ATTEMPTS):
+            before = _stat_files(section)
+            keys = _read_keys(section)
+            if _stat_files(section) == before:
                 break
     except (OSError, UnicodeDecodeError) as error:
         reason = error.strerror if isinstance(error, OSError) else "the file is not UTF-8 text"
@@ -93,13 +93,13 @@ def _read_when_quiet(section: S3Section) -> tuple[_Stamp, _Keys]:
     return before, keys
 
 
-def _read(section: S3Section) -> _Keys:
+def _read_keys(section: S3Section) -> _Keys:
     path = section.credentials_file
     if path is None:
-        access, secret, *token = [_one_value(file) for file in section.credential_paths]
+        access, secret, *token = [_read_single_value(file) for file in section.credential_paths]
         return access, secret, token[0] if token else None
     profile = section.profile or "default"
-    values = _values(path, profile)
+    values = _read_profile(path, profile)
     access_key = _first_value(values, _ACCESS_NAMES)
     secret_key = _first_value(values, _SECRET_NAMES)
     if not access_key or not secret_key:
@@ -122,7 +122,7 @@ def _first_value(values: dict[str, str], names: tuple[str, ...]) -> str | None:
     return next((values[name] for name in names if values.get(name)), None)
 
 
-def _one_value(path: Path) -> str:
+def _read_single_value(path: Path) -> str:
     value = as_utf8(path.read_bytes()).decode().strip().strip("\"'")
     if not value or any(character.isspace() for character in value):
         raise ConfigError(
@@ -138,7 +138,7 @@ def _one_value(path: Path) -> str:
     return value
 
 
-def _values(path: Path, profile: str) -> dict[str, str]:
+def _read_profile(path: Path, profile: str) -> dict[str, str]:
     """Return the settings of `profile`, or the settings outside any section if the file has no such profile."""
     parser = configparser.RawConfigParser(default_section="\0", strict=False)
     # configparser would append an indented line to the previous value.
@@ -162,7 +162,7 @@ def _unquote(value: str) -> str:
     return _COMMENT.sub("", value).strip()
 
 
-def uses_files(section: S3Section) -> bool:
+def uses_credential_files(section: S3Section) -> bool:
     """Return whether to use the configured credential files.
 
     The files take precedence unless none of them exists and AWS_ACCESS_KEY_ID is set. This exception lets users run

@@ -31,7 +31,7 @@ from botocore.parsers import ResponseParserError
 from urllib3.exceptions import HTTPError
 
 from etcd_dr.config.stores import S3Section
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import (
     ObjectExists,
     ObjectLocked,
@@ -46,57 +46,57 @@ from etcd_dr.hints import ShellCommand, hint
 
 LIBRARY_ERRORS = (ClientError, BotoCoreError, ResponseParserError, HTTPError, HTTPException, OSError, ValueError)
 """Exceptions that a boto3 call can raise. botocore raises ValueError for an invalid endpoint URL."""
-_BROKEN_LINE = ("EOF occurred", "timed out")
+_TLS_NETWORK_MESSAGES = ("EOF occurred", "timed out")
 """Messages that identify a TLS error as a network failure. Certificate errors have the same exception class."""
-_REFUSED_TUNNEL = "Tunnel connection failed: 40"
+_TUNNEL_REJECTED = "Tunnel connection failed: 40"
 """The start of the http.client error message when a proxy rejects CONNECT with status 403 or 407."""
-_WORDS_OF_A_LOCK = re.compile(r"object lock|\bworm\b|retention|legal hold|\blocked\b|\bimmutable\b", re.IGNORECASE)
+_LOCK_KEYWORDS = re.compile(r"object lock|\bworm\b|retention|legal hold|\blocked\b|\bimmutable\b", re.IGNORECASE)
 """Keywords that indicate a lock in the error message of a failed delete request."""
-_NAMES = re.compile(r"arn:\S+|\w+:\w+|'[^']*'|\"[^\"]*\"|\S*/\S*")
+_RESOURCE_NAMES = re.compile(r"arn:\S+|\w+:\w+|'[^']*'|\"[^\"]*\"|\S*/\S*")
 """Resource and permission names to ignore when searching for lock keywords, such as `arn:aws:s3:::locked-backups`."""
 _LOCKED_UNTIL = re.compile(r"until (\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d))")
 """Matches the expiry time of a lock. Google Cloud Storage reports it in a separate `Details` element."""
 _REGION = re.compile(r"expecting '([a-z0-9-]+)'")
-_LONGEST_REASON = 300
-NOTHING_MET = frozenset({EndpointConnectionError.__name__, ProxyConnectionError.__name__})
+_MAX_REASON_LENGTH = 300
+CONNECT_ERROR_NAMES = frozenset({EndpointConnectionError.__name__, ProxyConnectionError.__name__})
 """Names of the exceptions for a refused connection or a failed DNS lookup. See `send` in botocore/httpsession.py."""
-Facts = dict[str, str | int]
-_CREATES = {"put_object", "create_multipart_upload"}
-_ENCRYPTION_DEMANDED = (
+S3ErrorContext = dict[str, str | int]
+_CREATE_OPERATIONS = {"put_object", "create_multipart_upload"}
+_ENCRYPTION_REQUIRED_HINT = (
     "If the permission is already granted, the bucket may require an encryption header. Set `sse: AES256` or `sse: "
     "aws:kms` (sse=AES256 in a store URL)."
 )
-_SSE_C_BLOCKED = (
+_SSE_C_BLOCKED_HINT = (
     "If the permission is already granted, the bucket blocks customer-provided keys (SSE-C). This has been the AWS "
     "default since April 2026. Set `sse: AES256` instead (sse=AES256 in a store URL), or allow SSE-C in the "
     "bucket's BlockedEncryptionTypes setting. See `etcd-dr docs configure-a-store/enable-server-side-encryption`."
 )
-_NAME_IN_ENDPOINT = (
+_BUCKET_IN_ENDPOINT_HINT = (
     "If the endpoint includes the bucket name, set `endpoint: {server}` instead (endpoint={server} in a store URL)."
 )
-_NAME_IN_HOST = (
+_BUCKET_IN_HOST_HINT = (
     "With `path_style: false`, the bucket name is prepended to the hostname. Remove that setting if the store does "
     "not support virtual-hosted-style URLs."
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Meaning:
+class S3ErrorMapping:
     """Maps a group of S3 failures to an error type, message and hint.
 
     `codes` lists S3 error codes and HTTP statuses, and `exception_names` lists exception classes. Both are separated by
     whitespace. `message` and `next_step` are format strings whose placeholders are filled in by `translate_error`.
     """
 
-    kind: type[StoreError]
+    error_type: type[StoreError]
     message: str
     next_step: str
-    answers: str = ""
-    raised: str = ""
+    codes: str = ""
+    exception_names: str = ""
 
 
-MEANINGS = (
-    Meaning(
+ERROR_MAPPINGS = (
+    S3ErrorMapping(
         StoreDenied,
         "access denied for {action} ({reason})",
         hint(
@@ -107,7 +107,7 @@ MEANINGS = (
         """AccessDenied AllAccessDisabled AccountProblem AccessForbidden Forbidden UnauthorizedAccess InvalidPayer
         NotSignedUp MissingSecurityHeader CrossLocationLoggingProhibited InvalidSecurity 401 403""",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreDenied,
         "missing or invalid S3 credentials ({reason})",
         hint(
@@ -125,7 +125,7 @@ MEANINGS = (
         NoAuthTokenError TokenRetrievalError UnknownCredentialError SSOError LoginError RefreshWithMFAUnsupportedError
         UnknownTokenProviderError""",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreDenied,
         "the store's key management service (KMS) rejected the request ({reason})",
         hint(
@@ -136,7 +136,7 @@ MEANINGS = (
         """KMS.DisabledException KMS.NotFoundException KMS.AccessDeniedException KMS.InvalidStateException
         KMS.KMSInvalidStateException KMSDisabled KMSNotConfigured""",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreMisconfigured,
         "the bucket does not exist ({reason})",
         hint(
@@ -145,7 +145,7 @@ MEANINGS = (
         ),
         "NoSuchBucket",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreMisconfigured,
         "the bucket is not in {region} ({reason})",
         hint(
@@ -156,20 +156,20 @@ MEANINGS = (
         """PermanentRedirect TemporaryRedirect Redirect AuthorizationHeaderMalformed IllegalLocationConstraintException
         InvalidRegionName 301 307 308""",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreMisconfigured,
         "the store requires virtual-hosted-style URLs ({reason})",
         "Set `path_style: false` for this store (path_style=false in a store URL).",
         "SecondLevelDomainForbidden PathStyleDomainForbidden VirtualHostDomainRequired InvalidPathAccess",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreMisconfigured,
         "the store does not support this checksum algorithm ({reason})",
         "Set `checksums: md5` for this store (checksums=md5 in a store URL). If the store also rejects MD5, set "
         "`checksums: none`.",
         "UnsupportedChecksum",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreMisconfigured,
         "a proxy in front of the store rejected the request body as too large ({reason})",
         hint(
@@ -180,7 +180,7 @@ MEANINGS = (
         ),
         "413",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreMisconfigured,
         "the proxy refused to forward the request ({reason})",
         hint(
@@ -190,7 +190,7 @@ MEANINGS = (
         ),
         "407",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreMisconfigured,
         "clock skew: {clock} ({reason})",
         hint(
@@ -200,7 +200,7 @@ MEANINGS = (
         ),
         "RequestTimeTooSkewed",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreMisconfigured,
         "invalid or unsupported setting for this store ({reason})",
         hint(
@@ -225,14 +225,14 @@ MEANINGS = (
         UnsupportedS3ControlArnError UnsupportedS3ControlConfigurationError UnknownSignatureVersionError
         UnsupportedSignatureVersionError UnknownServiceStyle InvalidExpressionError LocationValueError ValueError""",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreMisconfigured,
         "cannot read an AWS configuration file: {reason}",
         "{file_hint}",
         "",
         "ConfigParseError",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreMisconfigured,
         "cannot use the S3 endpoint: {reason}",
         hint(
@@ -245,7 +245,7 @@ MEANINGS = (
         "302",
         "SSLError ResponseParserError EventStreamError",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreMisconfigured,
         "the store rejected {request} and returned no error details ({reason})",
         hint(
@@ -255,7 +255,7 @@ MEANINGS = (
         ),
         "400",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreFull,
         "the store is full or its quota is exceeded ({reason})",
         "Increase the quota of the bucket or its owner, or free storage space.",
@@ -263,13 +263,13 @@ MEANINGS = (
         XMinioAdminBucketQuotaExceeded StorageQuotaExceeded StorageLimitExceeded ObjectQuotaExceeded TooManyBuckets
         StorageFull NoSpaceLeft ServiceQuotaExceededException 507""",
     ),
-    Meaning(
+    S3ErrorMapping(
         ObjectMissing,
         "the object does not exist",
         hint("List the existing objects:", ShellCommand("aws s3 ls s3://{bucket}/{key}{for_endpoint}")),
         "NoSuchKey NoSuchVersion 404",
     ),
-    Meaning(
+    S3ErrorMapping(
         ObjectExists,
         "the object already exists and was not overwritten",
         hint(
@@ -278,7 +278,7 @@ MEANINGS = (
         ),
         "PreconditionFailed 412",
     ),
-    Meaning(
+    S3ErrorMapping(
         ObjectLocked,
         "the object is protected by Object Lock ({reason})",
         hint(
@@ -288,7 +288,7 @@ MEANINGS = (
         ),
         "ObjectLocked WORMProtected ObjectUnderRetention XMinioObjectLocked",
     ),
-    Meaning(
+    S3ErrorMapping(
         ObjectLocked,
         "the object is protected by a bucket lock rule ({reason})",
         hint(
@@ -297,7 +297,7 @@ MEANINGS = (
         ),
         "ObjectLockedByBucketPolicy",
     ),
-    Meaning(
+    S3ErrorMapping(
         ObjectLocked,
         "the object is protected by a retention policy or a hold ({reason})",
         hint(
@@ -307,7 +307,7 @@ MEANINGS = (
         ),
         "RetentionPolicyNotMet retentionPolicyNotMet ObjectUnderActiveHold objectUnderActiveHold",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreError,
         "the object is in an archive storage tier and must be restored before it can be read ({reason})",
         hint(
@@ -319,7 +319,7 @@ MEANINGS = (
         ),
         "InvalidObjectState RestoreAlreadyInProgress ObjectNotInActiveTierError",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreError,
         "data was lost or corrupted in transit ({reason})",
         hint(
@@ -331,7 +331,7 @@ MEANINGS = (
         XAmzContentSHA256Mismatch""",
         "ChecksumError FlexibleChecksumError",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreUnreachable,
         "the store is temporarily unable to handle {request} ({reason})",
         hint(
@@ -344,7 +344,7 @@ MEANINGS = (
         TooManyRequestsException BandwidthLimitExceeded RequestLimitExceeded RequestThrottledException 408 409 429""",
         "CapacityNotAvailableError",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreUnreachable,
         "the connection to the store failed or timed out: {reason}",
         hint(
@@ -359,7 +359,7 @@ MEANINGS = (
         ResponseStreamingError IncompleteReadError HTTPClientError ReadTimeoutError TimeoutError ProtocolError
         NewConnectionError ProxyError HTTPError HTTPException SSLZeroReturnError SSLEOFError OSError""",
     ),
-    Meaning(
+    S3ErrorMapping(
         StoreError,
         "{request} failed: {reason}",
         hint(
@@ -377,11 +377,11 @@ MEANINGS = (
 )
 """All error mappings. The last entry is also the fallback for unknown errors."""
 
-BY_ANSWER = {code: mapping for mapping in MEANINGS for code in mapping.answers.split()}
-BY_CLASS = {name: mapping for mapping in MEANINGS for name in mapping.raised.split()}
+BY_CODE = {code: mapping for mapping in ERROR_MAPPINGS for code in mapping.codes.split()}
+BY_CLASS = {name: mapping for mapping in ERROR_MAPPINGS for name in mapping.exception_names.split()}
 
 
-_ACTIONS = {
+_IAM_ACTIONS = {
     "head_object": "s3:GetObject",
     "get_object": "s3:GetObject",
     "head_bucket": "s3:ListBucket",
@@ -399,7 +399,7 @@ _ACTIONS = {
     "get_bucket_lifecycle_configuration": "s3:GetLifecycleConfiguration",
 }
 """The IAM action that each boto3 operation requires."""
-_KNOWN_BY_WORDS = (
+_MESSAGE_PATTERNS = (
     (re.compile(r"virtual[- ]?(host|style)", re.IGNORECASE), "SecondLevelDomainForbidden"),
     (
         re.compile(r"(unsupported|not implemented|not supported|unknown).*x-amz-(sdk-)?checksum", re.IGNORECASE),
@@ -422,9 +422,9 @@ _KNOWN_BY_WORDS = (
 """Message patterns for errors that have no standard code, each paired with an equivalent code from the table."""
 
 
-def translated(error: BaseException, *, section: S3Section, operation: str, key: str, now: datetime) -> StoreError:
+def translate_error(error: BaseException, *, section: S3Section, operation: str, key: str, now: datetime) -> StoreError:
     """Convert one of the `LIBRARY_ERRORS` to a StoreError. `now` is the local time, used to report clock skew."""
-    action = _ACTIONS.get(operation, "")
+    action = _IAM_ACTIONS.get(operation, "")
     placeholders = {
         "action": action or "the request",
         "request": f"the {operation.title().replace('_', '')} request" if action else "the S3 request",
@@ -437,7 +437,7 @@ def translated(error: BaseException, *, section: S3Section, operation: str, key:
         "for_endpoint": f" --endpoint-url {section.endpoint}" if section.endpoint else "",
         "restore_request": "Days=7",  # overridden for Intelligent-Tiering, which does not accept Days
         "region": section.region or "the configured region",
-        "server": _server_of(section) or "",
+        "server": _base_endpoint(section) or "",
         "right_region": "REGION",
         "file_hint": (
             "Correct the file. It must consist of section headers such as [default] and lines such as "
@@ -447,12 +447,12 @@ def translated(error: BaseException, *, section: S3Section, operation: str, key:
         "body_limit": str(2 * section.part_size_bytes // 1_000_000),
     }
     if isinstance(error, ClientError):
-        mapping, overrides, context = _read_answer(error, operation=operation, is_about_bucket=not key, now=now)
+        mapping, overrides, context = _classify_response(error, operation=operation, is_bucket_request=not key, now=now)
     else:
-        mapping, overrides, context = _read_exception(error)
+        mapping, overrides, context = _classify_exception(error)
     placeholders |= overrides
-    next_step = hint(mapping.next_step, _hint(mapping, section=section, operation=operation))
-    return mapping.kind(
+    next_step = hint(mapping.next_step, _configuration_hint(mapping, section=section, operation=operation))
+    return mapping.error_type(
         mapping.message.format_map(placeholders),
         subject=f"s3://{section.bucket}/{key}",
         next_step=next_step.format_map(placeholders),
@@ -460,32 +460,32 @@ def translated(error: BaseException, *, section: S3Section, operation: str, key:
     )
 
 
-def _hint(mapping: Meaning, *, section: S3Section, operation: str) -> str:
+def _configuration_hint(mapping: S3ErrorMapping, *, section: S3Section, operation: str) -> str:
     """Return an additional hint if the store configuration suggests a cause, or an empty string."""
-    if mapping is BY_ANSWER["AccessDenied"] and operation in _CREATES and section.sse in (None, "customer"):
-        return _ENCRYPTION_DEMANDED if section.sse is None else _SSE_C_BLOCKED
-    if mapping is BY_ANSWER["NoSuchBucket"] and _server_of(section) != section.endpoint:
-        return _NAME_IN_ENDPOINT
+    if mapping is BY_CODE["AccessDenied"] and operation in _CREATE_OPERATIONS and section.sse in (None, "customer"):
+        return _ENCRYPTION_REQUIRED_HINT if section.sse is None else _SSE_C_BLOCKED_HINT
+    if mapping is BY_CODE["NoSuchBucket"] and _base_endpoint(section) != section.endpoint:
+        return _BUCKET_IN_ENDPOINT_HINT
     is_host_error = mapping in (BY_CLASS["SSLError"], BY_CLASS["ConnectionError"])
-    return _NAME_IN_HOST if is_host_error and section.endpoint and not section.uses_path_style else ""
+    return _BUCKET_IN_HOST_HINT if is_host_error and section.endpoint and not section.uses_path_style else ""
 
 
-def _server_of(section: S3Section) -> str | None:
+def _base_endpoint(section: S3Section) -> str | None:
     """Return the endpoint URL without its path or a bucket name prefix in the hostname."""
     scheme, separator, address = (section.endpoint or "").partition("://")
     return scheme + separator + address.partition("/")[0].removeprefix(f"{section.bucket}.") or None
 
 
-def _read_answer(
-    error: ClientError, *, operation: str, is_about_bucket: bool, now: datetime
-) -> tuple[Meaning, dict[str, str], Facts]:
+def _classify_response(
+    error: ClientError, *, operation: str, is_bucket_request: bool, now: datetime
+) -> tuple[S3ErrorMapping, dict[str, str], S3ErrorContext]:
     """Return the error mapping, placeholder values and error context for an S3 error response."""
     details = error.response.get("Error", {})
     meta = error.response.get("ResponseMetadata", {})
     headers = {str(name).lower(): str(value) for name, value in (meta.get("HTTPHeaders") or {}).items()}
     code = str(details.get("Code", ""))
     status = int(meta.get("HTTPStatusCode") or 0)
-    message = _one_line(details.get("Message") or "")
+    message = _shorten_to_one_line(details.get("Message") or "")
     reason = code if code and not code.isdigit() else f"HTTP status {status}"
     region_match = _REGION.search(message)  # AuthorizationHeaderMalformed has the region only in its message
     expected_region = region_match[1] if region_match else None
@@ -493,50 +493,52 @@ def _read_answer(
     placeholders = {
         "reason": reason,
         "restore_request": "'{}'" if details.get("StorageClass") == "INTELLIGENT_TIERING" else "",
-        "clock": _clock_difference(headers.get("date"), now=now),
+        "clock": _describe_clock_skew(headers.get("date"), now=now),
         "right_region": headers.get("x-amz-bucket-region") or details.get("Region") or expected_region,
     }
-    context: Facts = {"code": code, "status": status, "request_id": str(meta.get("RequestId", ""))}
+    context: S3ErrorContext = {"code": code, "status": status, "request_id": str(meta.get("RequestId", ""))}
     code = next(
-        (equivalent_code for pattern, equivalent_code in _KNOWN_BY_WORDS if pattern.search(f"{code} {message}")), code
+        (equivalent_code for pattern, equivalent_code in _MESSAGE_PATTERNS if pattern.search(f"{code} {message}")), code
     )
-    if code not in BY_ANSWER or code.isdigit():  # botocore uses the status as the code for HEAD
+    if code not in BY_CODE or code.isdigit():  # botocore uses the status as the code for HEAD
         code = str(status)
-    if status == 404 and is_about_bucket and code in ("404", "NoSuchKey"):
+    if status == 404 and is_bucket_request and code in ("404", "NoSuchKey"):
         code = "NoSuchBucket"
-    mapping = BY_ANSWER.get(code, BY_ANSWER["InternalError"] if status >= 500 else MEANINGS[-1])
-    if operation == "delete_object" and status < 500 and _WORDS_OF_A_LOCK.search(_NAMES.sub("", message)):
-        mapping = mapping if mapping.kind is ObjectLocked else BY_ANSWER["ObjectLocked"]
-    if mapping.kind is ObjectLocked and (until := _LOCKED_UNTIL.search(f"{message} {details.get('Details', '')}")):
+    mapping = BY_CODE.get(code, BY_CODE["InternalError"] if status >= 500 else ERROR_MAPPINGS[-1])
+    if operation == "delete_object" and status < 500 and _LOCK_KEYWORDS.search(_RESOURCE_NAMES.sub("", message)):
+        mapping = mapping if mapping.error_type is ObjectLocked else BY_CODE["ObjectLocked"]
+    if mapping.error_type is ObjectLocked and (
+        until := _LOCKED_UNTIL.search(f"{message} {details.get('Details', '')}")
+    ):
         expires_at = datetime.fromisoformat(until[1])
-        context["locked_until"] = exact_time_document(expires_at)
+        context["locked_until"] = format_rfc3339_exact(expires_at)
         placeholders["reason"] = f"{reason}; the lock expires at {expires_at.astimezone(UTC):%Y-%m-%d %H:%M} UTC"
     return mapping, {name: str(value) for name, value in placeholders.items() if value}, context
 
 
-def _read_exception(error: BaseException) -> tuple[Meaning, dict[str, str], Facts]:
+def _classify_exception(error: BaseException) -> tuple[S3ErrorMapping, dict[str, str], S3ErrorContext]:
     """Return the error mapping, placeholder values and error context for a client-side exception."""
     name = type(error).__name__
-    reason = _one_line(error) or name
+    reason = _shorten_to_one_line(error) or name
     if isinstance(error, ProxyConnectionError):  # the default message omits the proxy's response
-        reason = _one_line(f"{error}, {error.kwargs['error']}")
+        reason = _shorten_to_one_line(f"{error}, {error.kwargs['error']}")
     if isinstance(error, EndpointConnectionError):  # the default message has the full URL but no cause
         url = urlsplit(error.kwargs["endpoint_url"])
         cause = getattr(error.kwargs.get("error"), "__cause__", None)
         if os_message := getattr(cause, "strerror", None):
             reason = f"{url.scheme}://{url.netloc}: {os_message}"
-    mapping = meaning_of_class(type(error)) or MEANINGS[-1]
+    mapping = find_exception_mapping(type(error)) or ERROR_MAPPINGS[-1]
     placeholders: dict[str, str] = {}
     if isinstance(error, ConfigParseError):
-        reason, placeholders = _read_settings_file(Path(error.kwargs["path"]), reason)
-    if "SSL" in name and any(fragment in reason for fragment in _BROKEN_LINE):
+        reason, placeholders = _diagnose_config_file(Path(error.kwargs["path"]), reason)
+    if "SSL" in name and any(fragment in reason for fragment in _TLS_NETWORK_MESSAGES):
         mapping = BY_CLASS["ConnectionError"]
-    if _REFUSED_TUNNEL in reason:
-        mapping = BY_ANSWER["407"]
+    if _TUNNEL_REJECTED in reason:
+        mapping = BY_CODE["407"]
     return mapping, {"reason": reason, **placeholders}, {"error": name}
 
 
-def _read_settings_file(path: Path, reason: str) -> tuple[str, dict[str, str]]:
+def _diagnose_config_file(path: Path, reason: str) -> tuple[str, dict[str, str]]:
     """Return the reason that botocore cannot parse a file, and the placeholder values for the hint.
 
     The most common cause is a text encoding from Windows.
@@ -559,16 +561,16 @@ def _read_settings_file(path: Path, reason: str) -> tuple[str, dict[str, str]]:
     return reason, {}
 
 
-def meaning_of_class(exception_type: type[BaseException]) -> Meaning | None:
+def find_exception_mapping(exception_type: type[BaseException]) -> S3ErrorMapping | None:
     """Return the error mapping for the exception class or its nearest listed base class, or None."""
     return next((BY_CLASS[base.__name__] for base in exception_type.__mro__ if base.__name__ in BY_CLASS), None)
 
 
-def _one_line(text: object) -> str:
-    return " ".join(str(text).split())[:_LONGEST_REASON]
+def _shorten_to_one_line(text: object) -> str:
+    return " ".join(str(text).split())[:_MAX_REASON_LENGTH]
 
 
-def _clock_difference(date: str | None, *, now: datetime) -> str | None:
+def _describe_clock_skew(date: str | None, *, now: datetime) -> str | None:
     """Describe the clock skew based on the response's Date header, or return None if the header is unusable."""
     try:
         seconds = (now - parsedate_to_datetime(date or "")).total_seconds()

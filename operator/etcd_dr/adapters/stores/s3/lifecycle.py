@@ -4,14 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
 
-from etcd_dr.adapters.stores.s3.bucket import BucketAnswer
+from etcd_dr.adapters.stores.s3.bucket import S3Response
 from etcd_dr.domain.retention.lifecycle import LifecycleAction
 
 _ARCHIVE_CLASSES = frozenset({"GLACIER", "DEEP_ARCHIVE", "ARCHIVE", "COLDARCHIVE", "DEEPCOLDARCHIVE"})
 """Storage classes of AWS, Tencent COS and Alibaba OSS whose objects must be restored before they can be read."""
 
 
-def parse_rule(rule: BucketAnswer, *, object_tags: Mapping[str, str]) -> Iterator[LifecycleAction]:
+def parse_rule(rule: S3Response, *, object_tags: Mapping[str, str]) -> Iterator[LifecycleAction]:
     """Yield the actions of a rule that delete or archive the current version of an object with `object_tags`."""
     rule_filter = rule.get("Filter", {})
     conditions = {**rule_filter, **rule_filter.get("And", {})}

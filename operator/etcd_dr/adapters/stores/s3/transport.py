@@ -27,7 +27,7 @@ from etcd_dr.adapters.proxies import proxy_for
 from etcd_dr.config.stores import S3Section
 
 
-class PatientConnection(http.client.HTTPConnection):
+class IdleTimeoutConnection(http.client.HTTPConnection):
     """An HTTP connection that times out if a transfer stalls, but not if it is merely slow.
 
     By default, urllib3 applies the connect timeout to an entire `sendall` call, so an 8 MiB part would have to be sent
@@ -50,11 +50,11 @@ class PatientConnection(http.client.HTTPConnection):
         started_at = time.monotonic()
         remaining = memoryview(data).cast("B")
         while remaining:
-            queued_bytes = _waiting_bytes(self.sock)
+            queued_bytes = _unacknowledged_bytes(self.sock)
             try:
                 remaining = remaining[self.sock.send(remaining) :]
             except TimeoutError:
-                if _waiting_bytes(self.sock) == queued_bytes:
+                if _unacknowledged_bytes(self.sock) == queued_bytes:
                     raise
         self._sending_seconds += time.monotonic() - started_at
 
@@ -63,15 +63,15 @@ class PatientConnection(http.client.HTTPConnection):
         self.sock.settimeout(max(self.sock.gettimeout() or 0.0, self._sending_seconds))
         self._sending_seconds = 0.0
         while True:
-            queued_bytes = _waiting_bytes(self.sock)
+            queued_bytes = _unacknowledged_bytes(self.sock)
             try:
                 return super().getresponse()
             except TimeoutError:  # no response data was consumed, so it is safe to wait again
-                if _waiting_bytes(self.sock) == queued_bytes:
+                if _unacknowledged_bytes(self.sock) == queued_bytes:
                     raise
 
 
-class TrustingConnection:
+class SystemTrustMixin:
     """An HTTPS connection mixin that falls back to the system's CA certificates.
 
     botocore trusts only the certifi bundle. OpenSSL's default certificates, including SSL_CERT_FILE and SSL_CERT_DIR,
@@ -88,7 +88,7 @@ class TrustingConnection:
             super().connect()  # type: ignore[misc]
 
 
-def _waiting_bytes(sock: socket.socket) -> int:
+def _unacknowledged_bytes(sock: socket.socket) -> int:
     """Return the number of unacknowledged bytes in the send buffer, or 0 if unknown. See SIOCOUTQ in tcp(7)."""
     count = bytearray(4)
     try:
@@ -98,16 +98,16 @@ def _waiting_bytes(sock: socket.socket) -> int:
     return int.from_bytes(count, sys.byteorder)
 
 
-def connection_pools(*, silence_seconds: float, trusts_system: bool) -> dict[str, type]:
+def make_pool_classes(*, idle_timeout_seconds: float, trust_system_cas: bool) -> dict[str, type]:
     """Return the connection pool class for each URL scheme."""
 
     def make_pool_class(pool_base: type, *connection_bases: type) -> type:
         connection_class = type(
-            "Connection", (*connection_bases, PatientConnection), {"idle_timeout_seconds": silence_seconds}
+            "Connection", (*connection_bases, IdleTimeoutConnection), {"idle_timeout_seconds": idle_timeout_seconds}
         )
         return type(pool_base.__name__, (pool_base,), {"ConnectionCls": connection_class})
 
-    tls_mixins = (TrustingConnection,) if trusts_system else ()
+    tls_mixins = (SystemTrustMixin,) if trust_system_cas else ()
     return {
         "http": make_pool_class(AWSHTTPConnectionPool, AWSHTTPConnection),
         "https": make_pool_class(AWSHTTPSConnectionPool, *tls_mixins, AWSHTTPSConnection),
@@ -126,7 +126,9 @@ def configure_transport(client: Any, section: S3Section) -> None:
     http_session = client._endpoint.http_session  # noqa: SLF001
     # `_verify` is a path if the store configuration, the AWS profile or the environment specifies a CA bundle.
     uses_default_bundle = http_session._verify is True  # noqa: SLF001
-    pools = connection_pools(silence_seconds=section.read_timeout.total_seconds(), trusts_system=uses_default_bundle)
+    pools = make_pool_classes(
+        idle_timeout_seconds=section.read_timeout.total_seconds(), trust_system_cas=uses_default_bundle
+    )
     # The pool manager shares this dictionary, so it must be updated in place.
     http_session._pool_classes_by_scheme.update(pools)  # noqa: SLF001
     # The public `Config(proxies=...)` selects a proxy by scheme only, so it cannot apply NO_PROXY to each URL.

@@ -19,7 +19,13 @@ from concurrent.futures import FIRST_COMPLETED, Future, ThreadPoolExecutor, wait
 from dataclasses import replace
 from typing import Any
 
-from etcd_dr.adapters.stores.s3.bucket import WRITE_MARK, BucketAnswer, Parameters, checksum, stored_object
+from etcd_dr.adapters.stores.s3.bucket import (
+    WRITE_ID_KEY,
+    S3Parameters,
+    S3Response,
+    checksum_parameters,
+    entry_from_head,
+)
 from etcd_dr.adapters.stores.s3.writes import S3BucketWriter
 from etcd_dr.errors import (
     ObjectExists,
@@ -31,11 +37,11 @@ from etcd_dr.errors import (
 )
 from etcd_dr.ports.object_store import StoreEntry
 
-LARGEST_PART_BYTES = 5 * 1024**3
+MAX_PART_BYTES = 5 * 1024**3
 MAX_PARTS = 10_000
-_PARTS_OF_FIRST_SIZE = 5_000
+_INITIAL_SIZE_PARTS = 5_000
 _PARTS_PER_DOUBLING = 500
-SendPart = Callable[[int, bytearray], Parameters]
+SendPart = Callable[[int, bytearray], S3Parameters]
 """A function that uploads a numbered part and returns its entry for the CompleteMultipartUpload request."""
 _ABORT_GRACE_SECONDS = 0.7
 """Time to wait for in-flight parts before aborting an upload.
@@ -43,8 +49,8 @@ _ABORT_GRACE_SECONDS = 0.7
 A part that arrives after AbortMultipartUpload uses storage until the next sweep, but an unresponsive store must not
 delay shutdown.
 """
-_TRIES_AT_AN_ABORT = 2
-_CHECKSUM_IN_LISTS = "ChecksumCRC32C"
+_ABORT_ATTEMPTS = 2
+_PART_CHECKSUM_FIELD = "ChecksumCRC32C"
 
 
 def part_size_bytes(number: int, *, first_bytes: int) -> int:
@@ -53,9 +59,9 @@ def part_size_bytes(number: int, *, first_bytes: int) -> int:
     S3 allows 10,000 parts of 5 MiB to 5 GiB each. The first 5,000 parts have the configured size, which covers 39 GiB
     at the default of 8 MiB. The size then doubles every 500 parts, for a total of 4 TiB.
     """
-    extra_parts = max(0, number - _PARTS_OF_FIRST_SIZE)
+    extra_parts = max(0, number - _INITIAL_SIZE_PARTS)
     doublings = -(-extra_parts // _PARTS_PER_DOUBLING)
-    return min(first_bytes << doublings, LARGEST_PART_BYTES)
+    return min(first_bytes << doublings, MAX_PART_BYTES)
 
 
 class PartSender:
@@ -67,42 +73,42 @@ class PartSender:
     def __init__(self, send: SendPart, *, threads: int, budget_bytes: int) -> None:
         self._send = send
         self._budget_bytes = budget_bytes
-        self._threads = ThreadPoolExecutor(max_workers=threads, thread_name_prefix="s3-part")
-        self._in_flight: dict[Future[Parameters], bytearray] = {}
-        self._spare: list[bytearray] = []
-        self._sent: list[Parameters] = []
+        self._executor = ThreadPoolExecutor(max_workers=threads, thread_name_prefix="s3-part")
+        self._in_flight: dict[Future[S3Parameters], bytearray] = {}
+        self._free_buffers: list[bytearray] = []
+        self._sent: list[S3Parameters] = []
 
     def submit(self, number: int, body: bytearray) -> None:
         """Queue a part for upload and take ownership of `body`. Blocks while the memory budget is exhausted."""
         self._collect(timeout=0)
         while self._in_flight and sum(map(len, self._in_flight.values())) + len(body) > self._budget_bytes:
             self._collect(timeout=None)
-        self._in_flight[self._threads.submit(self._send, number, body)] = body
+        self._in_flight[self._executor.submit(self._send, number, body)] = body
 
-    def buffer(self, size_bytes: int) -> bytearray:
+    def acquire_buffer(self, size_bytes: int) -> bytearray:
         """Return a reusable buffer of the given size, or an empty buffer if none is available."""
-        self._spare = [spare for spare in self._spare if len(spare) == size_bytes]
-        return self._spare.pop() if self._spare else bytearray()
+        self._free_buffers = [spare for spare in self._free_buffers if len(spare) == size_bytes]
+        return self._free_buffers.pop() if self._free_buffers else bytearray()
 
-    def finish(self) -> list[Parameters]:
+    def finish(self) -> list[S3Parameters]:
         """Wait for all parts to finish, and return their entries sorted by part number."""
         while self._in_flight:
             self._collect(timeout=None)
-        self._threads.shutdown()
-        self._spare.clear()
+        self._executor.shutdown()
+        self._free_buffers.clear()
         return sorted(self._sent, key=lambda part: int(part["PartNumber"]))
 
     def stop(self, *, grace_seconds: float) -> None:
         """Cancel queued parts, and wait up to `grace_seconds` for the parts in flight."""
-        self._threads.shutdown(wait=False, cancel_futures=True)
+        self._executor.shutdown(wait=False, cancel_futures=True)
         wait(self._in_flight, timeout=grace_seconds)
         self._in_flight.clear()
-        self._spare.clear()
+        self._free_buffers.clear()
 
     def _collect(self, *, timeout: float | None) -> None:
         done, _ = wait(self._in_flight, timeout=timeout, return_when=FIRST_COMPLETED)
         for future in done:
-            self._spare.append(self._in_flight.pop(future))
+            self._free_buffers.append(self._in_flight.pop(future))
             self._sent.append(future.result())
 
 
@@ -112,51 +118,51 @@ class S3Upload:
     def __init__(self, store: S3BucketWriter, key: str) -> None:
         self._store = store
         self._key = key
-        self._filling = bytearray()
+        self._buffer = bytearray()
         self._filled_bytes = 0
-        self._number = 1
+        self._part_number = 1
         self._size_bytes = 0
         self._sender: PartSender | None = None
         self._upload_id = ""
         """The multipart upload ID, or an empty string if no multipart upload is in progress."""
-        self._mark = ""
-        self._ended = False
+        self._write_id = ""
+        self._is_closed = False
 
     def write(self, data: bytes | bytearray | memoryview) -> None:
-        self._need_open()
+        self._raise_if_closed()
         remaining = memoryview(data).cast("B")
         while remaining:
-            part_bytes = part_size_bytes(self._number, first_bytes=self._store.section.part_size_bytes)
+            part_bytes = part_size_bytes(self._part_number, first_bytes=self._store.section.part_size_bytes)
             start = self._filled_bytes
             if not start and self._sender is not None:
-                self._filling = self._sender.buffer(part_bytes)
+                self._buffer = self._sender.acquire_buffer(part_bytes)
             piece = remaining[: part_bytes - start]
             remaining = remaining[part_bytes - start :]
             self._filled_bytes += len(piece)
-            if start < len(self._filling):
-                memoryview(self._filling)[start : self._filled_bytes] = piece  # the memoryview avoids an extra copy
+            if start < len(self._buffer):
+                memoryview(self._buffer)[start : self._filled_bytes] = piece  # the memoryview avoids an extra copy
             else:
-                self._filling += piece
+                self._buffer += piece
             if self._filled_bytes == part_bytes:
-                self._send_filled()
+                self._send_buffer()
 
     def commit(self) -> StoreEntry:
-        self._need_open()
+        self._raise_if_closed()
         if self._sender is None:
-            entry = self._store.put(self._key, self._filling, if_absent=True)
+            entry = self._store.put(self._key, self._buffer, if_absent=True)
         else:
             if self._filled_bytes:
-                self._filling = self._filling[: self._filled_bytes]
-                self._send_filled()
+                self._buffer = self._buffer[: self._filled_bytes]
+                self._send_buffer()
             entry = self._complete(self._sender.finish())
             self._upload_id = ""
-        self._ended = True
-        self._filling = bytearray()
+        self._is_closed = True
+        self._buffer = bytearray()
         return entry
 
     def abort(self) -> None:
-        self._ended = True
-        self._filling = bytearray()
+        self._is_closed = True
+        self._buffer = bytearray()
         if self._sender is not None:
             self._sender.stop(grace_seconds=_ABORT_GRACE_SECONDS)
         if self._upload_id:
@@ -165,62 +171,66 @@ class S3Upload:
                     "abort_multipart_upload",
                     key=self._key,
                     UploadId=self._upload_id,
-                    retry_policy=replace(self._store.for_calls, attempts=_TRIES_AT_AN_ABORT),
+                    retry_policy=replace(self._store.call_policy, attempts=_ABORT_ATTEMPTS),
                 )
             self._upload_id = ""
 
-    def _send_filled(self) -> None:
-        if self._number > MAX_PARTS:
+    def _send_buffer(self) -> None:
+        if self._part_number > MAX_PARTS:
             raise StoreError(
                 f"the object exceeds the multipart upload limit of {MAX_PARTS} parts",
                 subject=self._store.url(self._key),
                 next_step="Increase part_size_bytes for this store (for example, part_size_bytes=67108864 in a "
                 "store URL).",
             )
-        sender = self._sender or self._begin()
-        body = self._filling
-        self._filling = bytearray()
+        sender = self._sender or self._start_multipart_upload()
+        body = self._buffer
+        self._buffer = bytearray()
         self._filled_bytes = 0
         self._size_bytes += len(body)
-        sender.submit(self._number, body)
-        self._number += 1
+        sender.submit(self._part_number, body)
+        self._part_number += 1
 
-    def _begin(self) -> PartSender:
+    def _start_multipart_upload(self) -> PartSender:
         section = self._store.section
-        self._mark, parameters = self._store.new_object()
+        self._write_id, parameters = self._store.prepare_new_object()
 
-        def create(kind: str) -> BucketAnswer:
-            algorithm: Parameters = {"ChecksumAlgorithm": "CRC32C"} if kind == "crc32c" else {}
+        def create(checksum_algorithm: str) -> S3Response:
+            algorithm: S3Parameters = {"ChecksumAlgorithm": "CRC32C"} if checksum_algorithm == "crc32c" else {}
             return self._store.call("create_multipart_upload", key=self._key, **parameters, **algorithm)
 
-        self._upload_id = self._store.checksums.sending(create)["UploadId"]
+        self._upload_id = self._store.checksums.send(create)["UploadId"]
         budget = section.upload_threads * section.part_size_bytes
         self._sender = PartSender(self._send_part, threads=section.upload_threads, budget_bytes=budget)
         return self._sender
 
-    def _send_part(self, number: int, body: bytearray) -> Parameters:
+    def _send_part(self, number: int, body: bytearray) -> S3Parameters:
         """Upload one part. This method runs in the worker threads."""
 
-        def send(checksum_algorithm: str) -> Parameters:
-            checksum_fields = checksum(body, checksum_algorithm)
-            response = self._call("upload_part", PartNumber=number, Body=body, **self._store.access, **checksum_fields)
-            entry_fields = {name: value for name, value in checksum_fields.items() if name == _CHECKSUM_IN_LISTS}
+        def send(checksum_algorithm: str) -> S3Parameters:
+            checksum_fields = checksum_parameters(body, checksum_algorithm)
+            response = self._call(
+                "upload_part", PartNumber=number, Body=body, **self._store.sse_c_parameters, **checksum_fields
+            )
+            entry_fields = {name: value for name, value in checksum_fields.items() if name == _PART_CHECKSUM_FIELD}
             return {"PartNumber": number, "ETag": response["ETag"], **entry_fields}
 
-        return self._store.checksums.sending(send)
+        return self._store.checksums.send(send)
 
-    def _complete(self, parts: Sequence[Parameters]) -> StoreEntry:
+    def _complete(self, parts: Sequence[S3Parameters]) -> StoreEntry:
         """Complete the upload without overwriting an existing object, and verify the stored size."""
-        condition = self._store.condition(self._key, in_parts=True)
+        condition = self._store.prepare_conditional_write(self._key, is_multipart=True)
         try:
-            self._ask_to_complete(parts, condition)
+            self._request_completion(parts, condition)
         except StoreError as error:
-            if not self._was_completed(parts, refusal=error):
+            if not self._was_completed(parts, error=error):
                 if isinstance(error, ObjectLocked):
-                    raise self._store.exists(self._key) from error
+                    raise self._store.already_exists_error(self._key) from error
                 raise
         try:
-            entry = stored_object(self._key, self._store.facts(self._key, retry_policy=self._store.for_objects))
+            entry = entry_from_head(
+                self._key, self._store.head_object(self._key, retry_policy=self._store.transfer_policy)
+            )
         except StoreDenied:  # write-only credentials cannot verify the size
             return StoreEntry(self._key, self._size_bytes, self._store.now())
         if entry.size_bytes != self._size_bytes:
@@ -232,23 +242,23 @@ class S3Upload:
             )
         return entry
 
-    def _ask_to_complete(self, parts: Sequence[Parameters], condition: Parameters) -> None:
+    def _request_completion(self, parts: Sequence[S3Parameters], condition: S3Parameters) -> None:
         """Send CompleteMultipartUpload, and retry without optional fields if the store rejects it.
 
         Google Cloud Storage rejects checksums in the part list, and other stores reject If-None-Match. Raises the first
         error if every variant fails.
         """
-        plain_parts = [{name: value for name, value in part.items() if name != _CHECKSUM_IN_LISTS} for part in parts]
+        plain_parts = [{name: value for name, value in part.items() if name != _PART_CHECKSUM_FIELD} for part in parts]
         part_lists = [parts, plain_parts] if plain_parts != parts else [parts]
         preconditions = [condition, {}] if condition else [{}]
 
         first_error: StoreMisconfigured | None = None
         for precondition in preconditions:
             if first_error is not None:
-                self._store.need_absent(self._key)
+                self._store.raise_if_exists(self._key)
             for part_list in part_lists:
                 try:
-                    parameters = {**self._store.access, **precondition}
+                    parameters = {**self._store.sse_c_parameters, **precondition}
                     self._call("complete_multipart_upload", MultipartUpload={"Parts": part_list}, **parameters)
                 except StoreMisconfigured as error:
                     first_error = first_error or error
@@ -256,34 +266,34 @@ class S3Upload:
                     return
         raise first_error or AssertionError("no CompleteMultipartUpload request was sent")
 
-    def _was_completed(self, parts: Sequence[Parameters], *, refusal: StoreError) -> bool:
+    def _was_completed(self, parts: Sequence[S3Parameters], *, error: StoreError) -> bool:
         """Return whether the upload was completed despite the error, which happens if a response is lost.
 
         The object is identified by its write ID. If the store drops metadata, the size and ETag are compared instead. A
         multipart ETag is the MD5 digest of the parts' MD5 digests.
         """
         if (
-            not isinstance(refusal, ObjectExists | ObjectLocked | StoreUnreachable)
-            and refusal.context.get("code") != "NoSuchUpload"
+            not isinstance(error, ObjectExists | ObjectLocked | StoreUnreachable)
+            and error.context.get("code") != "NoSuchUpload"
         ):
             return False
         try:
-            head = self._store.facts(self._key, retry_policy=self._store.for_objects)
+            head = self._store.head_object(self._key, retry_policy=self._store.transfer_policy)
         except StoreError:
             return False
-        write_id = head.get("Metadata", {}).get(WRITE_MARK)
+        write_id = head.get("Metadata", {}).get(WRITE_ID_KEY)
         if write_id is not None:
-            return bool(write_id == self._mark)
+            return bool(write_id == self._write_id)
         etag = str(head.get("ETag", "")).strip('"')
-        return int(head["ContentLength"]) == self._size_bytes and etag == _etag_of_parts(parts)
+        return int(head["ContentLength"]) == self._size_bytes and etag == _multipart_etag(parts)
 
-    def _call(self, operation: str, **parameters: Any) -> BucketAnswer:
+    def _call(self, operation: str, **parameters: Any) -> S3Response:
         return self._store.call(
-            operation, key=self._key, UploadId=self._upload_id, is_over=lambda: self._ended, **parameters
+            operation, key=self._key, UploadId=self._upload_id, is_abandoned=lambda: self._is_closed, **parameters
         )
 
-    def _need_open(self) -> None:
-        if self._ended:
+    def _raise_if_closed(self) -> None:
+        if self._is_closed:
             raise StoreError(
                 "the upload was already completed or aborted",
                 subject=self._store.url(self._key),
@@ -291,7 +301,7 @@ class S3Upload:
             )
 
 
-def _etag_of_parts(parts: Sequence[Parameters]) -> str:
+def _multipart_etag(parts: Sequence[S3Parameters]) -> str:
     try:
         digests = b"".join(bytes.fromhex(part["ETag"].strip('"')) for part in parts)
     except ValueError:

@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 
-from etcd_dr.adapters.stores import is_key
-from etcd_dr.adapters.stores.s3.bucket import BucketAnswer
+from etcd_dr.adapters.stores import is_valid_key
+from etcd_dr.adapters.stores.s3.bucket import S3Response
 from etcd_dr.domain.snapshots.hidden import HiddenObject
 
 
-def parse_hidden_objects(pages: Iterable[BucketAnswer]) -> Iterator[HiddenObject]:
+def parse_hidden_objects(pages: Iterable[S3Response]) -> Iterator[HiddenObject]:
     """Yield the hidden objects in key order.
 
     S3 lists the versions of a key newest first, and they can span pages. A delete marker without any version hides
     nothing.
     """
-    newest_versions: dict[str, BucketAnswer] = {}
-    markers: defaultdict[str, list[BucketAnswer]] = defaultdict(list)
+    newest_versions: dict[str, S3Response] = {}
+    markers: defaultdict[str, list[S3Response]] = defaultdict(list)
     for page in pages:
         for version in page.get("Versions", ()):
             newest_versions.setdefault(version["Key"], version)
@@ -26,7 +26,7 @@ def parse_hidden_objects(pages: Iterable[BucketAnswer]) -> Iterator[HiddenObject
 
     for key in sorted(markers):
         version = newest_versions.get(key)
-        if version is None or version.get("IsLatest") or not is_key(key):
+        if version is None or version.get("IsLatest") or not is_valid_key(key):
             continue
         # Skip markers that are older than the version. Timestamps may have a resolution of one second, so ties are
         # included. Removing an older marker by mistake is harmless.

@@ -10,7 +10,7 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import partial
 
-from etcd_dr.adapters.stores.s3.bucket import BucketAnswer, Parameters, S3Bucket, checksum
+from etcd_dr.adapters.stores.s3.bucket import S3Bucket, S3Parameters, S3Response, checksum_parameters
 from etcd_dr.errors import StoreError
 
 _BODY = b"etcd-dr write check\n"
@@ -18,21 +18,21 @@ _BODY = b"etcd-dr write check\n"
 
 def check_writable(bucket: S3Bucket, key: str) -> None:
     """Start an upload to `key`, send one small part, and abort the upload. Raises StoreError."""
-    call = partial(bucket.call, key=key, retry_policy=bucket.for_calls)
-    settings = bucket.for_creation(mark="write-check")
+    call = partial(bucket.call, key=key, retry_policy=bucket.call_policy)
+    settings = bucket.creation_parameters(write_id="write-check")
 
-    def create_upload(checksum_kind: str) -> BucketAnswer:
-        algorithm: Parameters = {"ChecksumAlgorithm": "CRC32C"} if checksum_kind == "crc32c" else {}
+    def create_upload(checksum_kind: str) -> S3Response:
+        algorithm: S3Parameters = {"ChecksumAlgorithm": "CRC32C"} if checksum_kind == "crc32c" else {}
         return call("create_multipart_upload", **settings, **algorithm)
 
-    upload_id = bucket.checksums.sending(create_upload)["UploadId"]
+    upload_id = bucket.checksums.send(create_upload)["UploadId"]
 
-    def upload_part(checksum_kind: str) -> BucketAnswer:
-        part = {"PartNumber": 1, "Body": _BODY, **checksum(_BODY, checksum_kind)}
-        return call("upload_part", UploadId=upload_id, **part, **bucket.access)
+    def upload_part(checksum_kind: str) -> S3Response:
+        part = {"PartNumber": 1, "Body": _BODY, **checksum_parameters(_BODY, checksum_kind)}
+        return call("upload_part", UploadId=upload_id, **part, **bucket.sse_c_parameters)
 
     try:
-        bucket.checksums.sending(upload_part)
+        bucket.checksums.send(upload_part)
     finally:
         # A snapshot can be stored without permission to abort. The sweep removes abandoned uploads.
         with suppress(StoreError):

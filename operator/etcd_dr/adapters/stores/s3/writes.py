@@ -18,14 +18,14 @@ from email.utils import parsedate_to_datetime
 from enum import Enum
 from typing import Any
 
-from etcd_dr.adapters.stores import checked_key
+from etcd_dr.adapters.stores import validate_key
 from etcd_dr.adapters.stores.s3.bucket import (
-    STATUSES_OF_REFUSAL,
-    WRITE_MARK,
-    Parameters,
+    UNSUPPORTED_STATUSES,
+    WRITE_ID_KEY,
     S3Bucket,
-    checksum,
-    stored_object,
+    S3Parameters,
+    checksum_parameters,
+    entry_from_head,
 )
 from etcd_dr.config.stores import S3Section
 from etcd_dr.errors import (
@@ -42,15 +42,15 @@ from etcd_dr.ports.object_store import StoreEntry
 PROBE_FOLDER = ".etcd-dr-probe"
 
 
-class ConditionalWrites(Enum):
+class ConditionalWriteSupport(Enum):
     """A store's support for If-None-Match. Each value is a user-facing description."""
 
-    HONOURED = "conditional writes are supported (a second write to the same key was rejected with HTTP 412)"
+    SUPPORTED = "conditional writes are supported (a second write to the same key was rejected with HTTP 412)"
     IGNORED = (
         "the store ignores If-None-Match, so concurrent writers can overwrite each other's objects. etcd-dr checks "
         "for an existing object before each write, but the check is not atomic"
     )
-    REFUSED = (
+    REJECTED = (
         "the store rejects If-None-Match, so concurrent writers can overwrite each other's objects. etcd-dr checks "
         "for an existing object before each write, but the check is not atomic"
     )
@@ -77,7 +77,7 @@ class S3BucketWriter(S3Bucket):
         clock: Clock,
         tokens: TokenSource,
         prefix: str = "",
-        has_gaps: bool = False,
+        allow_empty_segments: bool = False,
         events: EventSink | None = None,
         cancellation: Cancellation | None = None,
         is_awaited: bool = False,
@@ -87,47 +87,51 @@ class S3BucketWriter(S3Bucket):
             section, clock=clock, events=events, cancellation=cancellation, is_awaited=is_awaited, pause=pause
         )
         self._tokens = tokens
-        self._has_gaps = has_gaps
+        self._allow_empty_segments = allow_empty_segments
         self._folder = f"{prefix}/" if prefix else ""
         self._mutex = threading.Lock()
-        self._seen: ConditionalWrites | None = None
+        self._probe_result: ConditionalWriteSupport | None = None
 
-    def _checked(self, key: str) -> str:
-        return checked_key(key, store=self.url(), has_gaps=self._has_gaps)
+    def _validate_key(self, key: str) -> str:
+        return validate_key(key, store=self.url(), allow_empty_segments=self._allow_empty_segments)
 
-    def conditional_writes(self) -> ConditionalWrites:
+    def conditional_writes(self) -> ConditionalWriteSupport:
         """Return the store's support for conditional writes, probing it on first use.
 
         Raises StoreError if the probe fails. In that case, the next call probes again.
         """
         with self._mutex:
-            if self._seen is None:
-                self._seen = self._probe()
-            return self._seen
+            if self._probe_result is None:
+                self._probe_result = self._probe()
+            return self._probe_result
 
-    def condition(self, key: str, *, in_parts: bool = False) -> Parameters:
+    def prepare_conditional_write(self, key: str, *, is_multipart: bool = False) -> S3Parameters:
         """Return the request parameters for a put-if-absent write to `key`.
 
         If the store might not enforce the condition, this method first checks the key and raises ObjectExists if it is
         in use.
         """
         support = self.conditional_writes()
-        if in_parts or support is not ConditionalWrites.HONOURED:
+        if is_multipart or support is not ConditionalWriteSupport.SUPPORTED:
             try:
-                self.need_absent(key)
+                self.raise_if_exists(key)
             except StoreDenied:  # write-only credentials must rely on If-None-Match
-                if support is not ConditionalWrites.HONOURED:
+                if support is not ConditionalWriteSupport.SUPPORTED:
                     raise
-        return {} if support in {ConditionalWrites.IGNORED, ConditionalWrites.REFUSED} else {"IfNoneMatch": "*"}
+        return (
+            {}
+            if support in {ConditionalWriteSupport.IGNORED, ConditionalWriteSupport.REJECTED}
+            else {"IfNoneMatch": "*"}
+        )
 
-    def need_absent(self, key: str) -> None:
+    def raise_if_exists(self, key: str) -> None:
         try:
-            self.facts(key, retry_policy=self.for_objects)
+            self.head_object(key, retry_policy=self.transfer_policy)
         except ObjectMissing:
             return
-        raise self.exists(key)
+        raise self.already_exists_error(key)
 
-    def exists(self, key: str) -> ObjectExists:
+    def already_exists_error(self, key: str) -> ObjectExists:
         return ObjectExists(
             "the object already exists and was not overwritten",
             subject=self.url(key),
@@ -135,10 +139,10 @@ class S3BucketWriter(S3Bucket):
             "that wrote the object before you continue.",
         )
 
-    def new_object(self) -> tuple[str, Parameters]:
+    def prepare_new_object(self) -> tuple[str, S3Parameters]:
         """Return a new write ID and the request parameters for creating an object with that ID."""
         write_id = self._tokens.token()
-        return write_id, self.for_creation(mark=write_id)
+        return write_id, self.creation_parameters(write_id=write_id)
 
     def put(self, key: str, body: bytes | bytearray, *, if_absent: bool) -> StoreEntry:
         """Write an object in a single request.
@@ -146,22 +150,22 @@ class S3BucketWriter(S3Bucket):
         Raises ObjectExists if `if_absent` is set and the key is in use. Otherwise, raises ObjectLocked if a lock
         protects the existing object.
         """
-        self._checked(key)
-        condition = self.condition(key) if if_absent else {}
-        write_id, parameters = self.new_object()
+        self._validate_key(key)
+        condition = self.prepare_conditional_write(key) if if_absent else {}
+        write_id, parameters = self.prepare_new_object()
         try:
-            response = self.checksums.sending(
+            response = self.checksums.send(
                 lambda algorithm: self.call(
-                    "put_object", key=key, Body=body, **parameters, **checksum(body, algorithm), **condition
+                    "put_object", key=key, Body=body, **parameters, **checksum_parameters(body, algorithm), **condition
                 )
             )
         except (ObjectExists, ObjectLocked) as error:
             with contextlib.suppress(StoreError):
-                head = self.facts(key, retry_policy=self.for_objects)
-                if head.get("Metadata", {}).get(WRITE_MARK) == write_id:
-                    return stored_object(key, head)
+                head = self.head_object(key, retry_policy=self.transfer_policy)
+                if head.get("Metadata", {}).get(WRITE_ID_KEY) == write_id:
+                    return entry_from_head(key, head)
             if if_absent and isinstance(error, ObjectLocked):  # locks apply only to existing objects
-                raise self.exists(key) from error
+                raise self.already_exists_error(key) from error
             raise
         try:  # the Date header is the only timestamp in a PutObject response
             stored_at = parsedate_to_datetime(response["ResponseMetadata"]["HTTPHeaders"].get("date", "")).astimezone(
@@ -171,7 +175,7 @@ class S3BucketWriter(S3Bucket):
             stored_at = self.now()
         return StoreEntry(key, len(body), stored_at, parameters.get("ObjectLockRetainUntilDate"))
 
-    def _probe(self) -> ConditionalWrites:
+    def _probe(self) -> ConditionalWriteSupport:
         key = f"{self._folder.removesuffix('/')}/{PROBE_FOLDER}/{self._tokens.token()}".lstrip("/")
         versions: list[str | None] = []
         try:
@@ -180,21 +184,21 @@ class S3BucketWriter(S3Bucket):
         except ObjectExists:
             # The key is unique, so a conflict on the first write must come from a retry after a lost response.
             versions = versions or [None]
-            return ConditionalWrites.HONOURED
+            return ConditionalWriteSupport.SUPPORTED
         except ObjectLocked:  # Cloudflare R2 with a lock rule
-            return ConditionalWrites.LOCKED
+            return ConditionalWriteSupport.LOCKED
         except StoreDenied as error:
             if error.context.get("code") != "AccessDenied":
                 raise
-            return ConditionalWrites.UNKNOWN
+            return ConditionalWriteSupport.UNKNOWN
         except StoreMisconfigured as error:
-            if error.context.get("status") not in STATUSES_OF_REFUSAL:
+            if error.context.get("status") not in UNSUPPORTED_STATUSES:
                 raise
             versions.append(self._put_probe(key))  # raises if the error was unrelated to the header
-            return ConditionalWrites.REFUSED
+            return ConditionalWriteSupport.REJECTED
         finally:
             self._remove_probe(key, versions)
-        return ConditionalWrites.IGNORED
+        return ConditionalWriteSupport.IGNORED
 
     def _remove_probe(self, key: str, versions: Sequence[str | None]) -> None:
         """Delete the probe object, ignoring errors such as a retention lock or a missing permission.
@@ -202,7 +206,7 @@ class S3BucketWriter(S3Bucket):
         If deleting a version is denied, the object is hidden with a delete marker instead.
         """
         for version in versions:
-            version_parameters: Parameters = {"VersionId": version} if version else {}
+            version_parameters: S3Parameters = {"VersionId": version} if version else {}
             try:
                 self.call("delete_object", key=key, **version_parameters)
             except StoreDenied:
@@ -219,10 +223,10 @@ class S3BucketWriter(S3Bucket):
         Encryption is the only object setting that is applied, because a bucket policy may require it.
         """
         body = b"etcd-dr asks whether this store honours If-None-Match\n"
-        encryption = self.encryption()
-        response = self.checksums.sending(
+        encryption = self.encryption_parameters()
+        response = self.checksums.send(
             lambda algorithm: self.call(
-                "put_object", key=key, Body=body, **encryption, **checksum(body, algorithm), **condition
+                "put_object", key=key, Body=body, **encryption, **checksum_parameters(body, algorithm), **condition
             )
         )
         return response.get("VersionId") or None

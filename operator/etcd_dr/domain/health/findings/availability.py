@@ -9,29 +9,29 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import combinations
 
-from etcd_dr.domain.cluster import MemberStatus, id_text
-from etcd_dr.domain.findings import Code, EvidenceValue, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
+from etcd_dr.domain.findings import EvidenceValue, FindingCode, Severity
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
-from etcd_dr.domain.health.faults import FAULTS, told
+from etcd_dr.domain.health.faults import FAULTS, describe_fault
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.disk import make_room
-from etcd_dr.domain.health.findings.rule import Found, listing
+from etcd_dr.domain.health.findings.disk import nospace_hint
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.members.cluster_view import raised_alarms, status_of
+from etcd_dr.domain.members.cluster_view import active_alarms, status_of
 from etcd_dr.domain.members.observation import EndpointObservation, increase
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict, may_be_electing
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 
-_HOUR = 3600.0
-_ASSESS = hint(
+_HOUR_SECONDS = 3600.0
+_ASSESS_HINT = hint(
     "To check each member's data and find the least destructive recovery method, run:",
     ShellCommand("etcd-dr recover assess"),
 )
 
 
-_LOST = Code(
+_QUORUM_LOST = FindingCode(
     "quorum.lost",
     "critical",
     "Linearizable reads fail because too few voting members respond or agree on a leader.",
@@ -39,21 +39,23 @@ _LOST = Code(
 )
 
 
-@rule.cluster(_LOST)
-def lost(check: ClusterRound) -> Iterator[Found]:
+@rule.cluster(_QUORUM_LOST)
+def quorum_lost(check: ClusterCheck) -> Iterator[RuleMatch]:
     if check.quorum.verdict is QuorumVerdict.LOST_MAY_RETURN:
-        unreachable = sorted(row.label for row in check.view.listed if not row.member.is_learner and row.seen is None)
+        unreachable = sorted(
+            row.label for row in check.view.listed if not row.member.is_learner and row.observation is None
+        )
         advice = (
             "Bring the only voting member back online with its data."
             if check.quorum.voters == 1
             else "Bring the voting members back online with their data."
         )
-        inspect_command = check.commands.see_the_process()
+        inspect_command = check.commands.process_status_commands()
         next_step = hint(
             f"{advice} Acknowledged writes are safe as long as the data directories are intact. Check etcd on "
             "each unreachable node:",
             ShellCommand(inspect_command),
-            _ASSESS,
+            _ASSESS_HINT,
         )
         if may_be_electing(check.view):
             next_step = hint(
@@ -63,12 +65,14 @@ def lost(check: ClusterRound) -> Iterator[Found]:
                 "If the problem persists, search the members' logs for 'lost leader' and 'took too long':",
                 ShellCommand(inspect_command),
             )
-        evidence = _counts(check.quorum) | {"silent_voters": listing(unreachable)}
-        yield Found(f"quorum is lost, possibly only temporarily: {check.quorum.reason}", next_step, evidence=evidence)
+        evidence = _quorum_evidence(check.quorum) | {"silent_voters": comma_separated(unreachable)}
+        yield RuleMatch(
+            f"quorum is lost, possibly only temporarily: {check.quorum.reason}", next_step, evidence=evidence
+        )
 
 
-@rule.talos(_LOST)
-def lost_by_the_nodes(observation: TalosObservation) -> Iterator[Found]:
+@rule.talos(_QUORUM_LOST)
+def talos_quorum_lost(observation: TalosObservation) -> Iterator[RuleMatch]:
     """Detect quorum loss from the state of the Talos etcd services if the health check was inconclusive."""
     if (
         observation.has_quorum is not False
@@ -80,36 +84,36 @@ def lost_by_the_nodes(observation: TalosObservation) -> Iterator[Found]:
         node.host: service.state for node in observation.control_planes if (service := node.service("etcd")) is not None
     }
     running = sum(state == "Running" for state in states.values())
-    yield Found(
+    yield RuleMatch(
         f"quorum is lost: etcd is running on {running} of "
-        f"{count(len(observation.control_planes), 'control-plane node')}",
+        f"{format_count(len(observation.control_planes), 'control-plane node')}",
         hint(
             "Check each node's findings for the cause. No data is lost as long as the nodes' disks are intact.",
-            _ASSESS,
+            _ASSESS_HINT,
         ),
         evidence=dict(states),
     )
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "quorum.unknown",
         "unknown",
         "The quorum status cannot be determined from this machine.",
         "Follow the next step in the health report. In most cases, you need to inspect the nodes.",
     )
 )
-def unknown(check: ClusterRound) -> Iterator[Found]:
+def quorum_unknown(check: ClusterCheck) -> Iterator[RuleMatch]:
     if check.quorum.verdict is QuorumVerdict.CANNOT_TELL:
-        yield Found(
+        yield RuleMatch(
             f"cannot determine from this machine whether the cluster has quorum: {check.quorum.reason}",
             check.quorum.would_tell,
-            evidence=_counts(check.quorum),
+            evidence=_quorum_evidence(check.quorum),
         )
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "quorum.no_tolerance",
         "warning, info",
         "The cluster has quorum, but would lose it if one more voting member failed. The severity is "
@@ -117,9 +121,9 @@ def unknown(check: ClusterRound) -> Iterator[Found]:
         "Take a snapshot now, then bring the missing voting member back online.",
     )
 )
-def no_tolerance(check: ClusterRound) -> Iterator[Found]:
+def no_tolerance(check: ClusterCheck) -> Iterator[RuleMatch]:
     quorum = check.quorum
-    add_member_hint = check.commands.add_member()
+    add_member_hint = check.commands.add_member_hint()
     if quorum.verdict is not QuorumVerdict.HELD_WITHOUT_TOLERANCE:
         return
     summary = f"the cluster will lose quorum if one more voting member fails: {quorum.reason}"
@@ -141,54 +145,54 @@ def no_tolerance(check: ClusterRound) -> Iterator[Found]:
             "Take a snapshot now:", ShellCommand("etcd-dr snapshot save"), "Then add another member.", add_member_hint
         )
     severity = Severity.INFO if quorum.voters == 1 else None
-    yield Found(summary, next_step, evidence=_counts(quorum), severity=severity)
+    yield RuleMatch(summary, next_step, evidence=_quorum_evidence(quorum), severity=severity)
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "quorum.view_partial",
         "warning",
         "The cluster has quorum, but etcd-dr can reach fewer than a majority of the members.",
         "Check the network between this machine and the members.",
     )
 )
-def view_partial(check: ClusterRound) -> Iterator[Found]:
+def view_partial(check: ClusterCheck) -> Iterator[RuleMatch]:
     quorum = check.quorum
-    out_of_reach = sum(row.is_out_of_reach for row in check.view.listed)
-    if check.view.members is None and any(endpoint.is_proxy for endpoint in check.view.answering):
+    out_of_reach = sum(row.is_loopback_only for row in check.view.listed)
+    if check.view.members is None and any(endpoint.is_proxy for endpoint in check.view.reachable):
         return  # Reported as `endpoint.proxy`.
     if quorum.view_is_partial and (quorum.needed is None or quorum.answering + out_of_reach < quorum.needed):
-        yield Found(
+        yield RuleMatch(
             f"the cluster has quorum, but not all members are visible from this machine: {check.quorum.reason}",
             hint(
                 "Check the network between this machine and the members, or run this command from a host that can "
                 "reach them:",
                 ShellCommand("etcd-dr members"),
             ),
-            evidence=_counts(check.quorum),
+            evidence=_quorum_evidence(check.quorum),
         )
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "quorum.even_voters",
         "warning",
         "The cluster has an even number of voting members. The extra member adds no fault tolerance.",
         "Add or remove one member.",
     )
 )
-def even_voters(check: ClusterRound) -> Iterator[Found]:
+def even_voters(check: ClusterCheck) -> Iterator[RuleMatch]:
     voters = check.quorum.voters or 0
-    if voters and voters % 2 == 0 and check.quorum.verdict.is_held:  # Membership changes require quorum.
-        yield Found(
+    if voters and voters % 2 == 0 and check.quorum.verdict.has_quorum:  # Membership changes require quorum.
+        yield RuleMatch(
             f"the cluster has an even number of voting members ({voters}), which adds a point of failure but no "
             "fault tolerance",
-            hint("Add or remove one member. A new member starts as a learner.", check.commands.add_member()),
+            hint("Add or remove one member. A new member starts as a learner.", check.commands.add_member_hint()),
             evidence={"voters": voters},
         )
 
 
-def _counts(quorum: Quorum) -> dict[str, EvidenceValue]:
+def _quorum_evidence(quorum: Quorum) -> dict[str, EvidenceValue]:
     return {
         "voters": quorum.voters,
         "needed": quorum.needed,
@@ -198,7 +202,7 @@ def _counts(quorum: Quorum) -> dict[str, EvidenceValue]:
     }
 
 
-def _who_elect(check: ClusterRound) -> list[MemberStatus]:
+def _voter_statuses(check: ClusterCheck) -> list[MemberStatus]:
     """Return the statuses of the voting members.
 
     Learners are excluded because they never start an election, so they keep reporting the last leader indefinitely.
@@ -207,106 +211,109 @@ def _who_elect(check: ClusterRound) -> list[MemberStatus]:
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "leader.none",
         "critical",
         "None of the responding members has a leader.",
         "If the problem persists, check the network between the members, their peer certificates and their clocks.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def no_leader(check: ClusterRound) -> Iterator[Found]:
-    voters = _who_elect(check)
+def no_leader(check: ClusterCheck) -> Iterator[RuleMatch]:
+    voters = _voter_statuses(check)
     if voters and not any(status.leader_id for status in voters):
-        yield Found(
+        yield RuleMatch(
             "no responding member has a leader, so writes and linearizable reads fail",
             hint(
                 "If this lasts longer than a few seconds, find out why the members cannot reach each other. Check "
                 "the network, the peer certificates, the clocks and the etcd logs:",
-                ShellCommand(check.commands.see_the_process()),
+                ShellCommand(check.commands.process_status_commands()),
             ),
-            evidence={"answering": listing(check.view.label(status.member_id) for status in voters)},
+            evidence={"answering": comma_separated(check.view.label(status.member_id) for status in voters)},
         )
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "leader.several",
         "critical, warning",
         "The members report different leaders. The severity is `warning` if their raft terms differ.",
         "Wait for the election to finish. If the problem persists, the members are partitioned.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def several_leaders(check: ClusterRound) -> Iterator[Found]:
-    terms = {status.leader_id: status.raft_term for status in _who_elect(check) if status.leader_id}
+def several_leaders(check: ClusterCheck) -> Iterator[RuleMatch]:
+    terms = {status.leader_id: status.raft_term for status in _voter_statuses(check) if status.leader_id}
     if len(terms) < 2:
         return
-    all_terms = {status.raft_term for status in _who_elect(check) if status.leader_id}
-    yield Found(
+    all_terms = {status.raft_term for status in _voter_statuses(check) if status.leader_id}
+    yield RuleMatch(
         "the members report different leaders",
         hint(
             "An election finishes within seconds. If the problem persists, the members are partitioned. Check the "
             "members again:",
             ShellCommand("etcd-dr members"),
         ),
-        evidence={"leaders": listing(map(check.view.label, sorted(terms))), "terms": listing(sorted(all_terms))},
+        evidence={
+            "leaders": comma_separated(map(check.view.label, sorted(terms))),
+            "terms": comma_separated(sorted(all_terms)),
+        },
         severity=Severity.CRITICAL if len(all_terms) == 1 else Severity.WARNING,
     )
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "member.isolated",
         "warning",
         "A member responds but reports no leader, although other members have a leader.",
         "Check the member's peer port and peer certificate.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def isolated(check: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
-    if not status.leader_id and any(other.leader_id for other in _who_elect(check)):
-        yield Found(
+def isolated(check: ClusterCheck, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[RuleMatch]:
+    if not status.leader_id and any(other.leader_id for other in _voter_statuses(check)):
+        yield RuleMatch(
             "the member responds but reports no leader, although other members have a leader",
             hint(
                 "Check the network and the peer certificates between this member and the others. To show the "
                 "member's status, run:",
                 ShellCommand(check.commands.etcdctl(endpoint.endpoint, "endpoint", "status", "-w", "table")),
             ),
-            evidence={"raft_term": status.raft_term, "errors": listing(status.errors)},
+            evidence={"raft_term": status.raft_term, "errors": comma_separated(status.errors)},
         )
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "leader.changes",
         "warning",
         "The leader changed four or more times within an hour.",
         "Check for slow disks, missed heartbeats and network problems.",
     )
 )
-def leader_changes(check: ClusterRound) -> Iterator[Found]:
-    changes = max((_changes_seen_by(check, endpoint) for endpoint in check.view.answering), default=0)
+def leader_changes(check: ClusterCheck) -> Iterator[RuleMatch]:
+    changes = max((_count_leader_changes(check, endpoint) for endpoint in check.view.reachable), default=0)
     if changes >= check.thresholds.leader_changes_per_hour:
-        yield Found(
-            f"the leader changed {count(round(changes), 'time')} within an hour",
+        yield RuleMatch(
+            f"the leader changed {format_count(round(changes), 'time')} within an hour",
             hint(
                 "Check for slow disks and missed heartbeats first. Look for `disk.*` and `peer.*` findings in the "
                 "full report:",
                 ShellCommand("etcd-dr health -o json"),
                 "Then check the leader's log:",
-                ShellCommand(check.commands.see_the_process()),
+                ShellCommand(check.commands.process_status_commands()),
             ),
-            evidence={"changes": changes, "window_seconds": _HOUR},
+            evidence={"changes": changes, "window_seconds": _HOUR_SECONDS},
         )
 
 
-def _changes_seen_by(check: ClusterRound, endpoint: EndpointObservation) -> float:
+def _count_leader_changes(check: ClusterCheck, endpoint: EndpointObservation) -> float:
     """Return the number of leader changes that the member saw in the last hour, or 0 if it is unknown.
 
     If the member's metrics are unavailable, the increase in its raft term is used instead.
     """
-    oldest = check.oldest_within(endpoint, _HOUR)
+    oldest = check.oldest_within(endpoint, _HOUR_SECONDS)
     if oldest is None:
         return 0
     _, earlier = oldest
@@ -317,29 +324,29 @@ def _changes_seen_by(check: ClusterRound, endpoint: EndpointObservation) -> floa
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "cluster.several_ids",
         "critical",
         "The endpoints belong to more than one cluster.",
         "Stop writing through these endpoints until you know which cluster is the correct one.",
     )
 )
-def several_ids(check: ClusterRound) -> Iterator[Found]:
+def several_ids(check: ClusterCheck) -> Iterator[RuleMatch]:
     ids = check.view.cluster_ids
     if len(ids) > 1:
-        yield Found(
+        yield RuleMatch(
             f"the endpoints belong to {len(ids)} different clusters",
             hint(
                 "A member was bootstrapped or restored separately from the others. Stop writing through these "
                 "endpoints until you know which cluster is the correct one. Compare the members:",
                 ShellCommand("etcd-dr members"),
             ),
-            evidence={"cluster_ids": listing(map(id_text, ids)), "is_clear": check.view.is_certain},
+            evidence={"cluster_ids": comma_separated(map(format_etcd_id, ids)), "is_clear": check.view.is_certain},
         )
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "cluster.unexpected_id",
         "critical",
         "The cluster ID differs from the cluster ID recorded in the store.",
@@ -347,7 +354,7 @@ def several_ids(check: ClusterRound) -> Iterator[Found]:
         "cluster name or prefix.",
     )
 )
-def unexpected_id(check: ClusterRound) -> Iterator[Found]:
+def unexpected_id(check: ClusterCheck) -> Iterator[RuleMatch]:
     facts = check.snapshots
     cluster_id = check.view.cluster_id
     if facts is None or cluster_id is None:
@@ -357,7 +364,7 @@ def unexpected_id(check: ClusterRound) -> Iterator[Found]:
     # On Talos, the cluster ID is derived from the CA. If only the CA changed, the next snapshot records the new ID.
     has_same_members = check.commands.has_machine_api and newest is not None and check.has_members_of(newest)
     if known_ids and cluster_id not in known_ids and not has_same_members:
-        yield Found(
+        yield RuleMatch(
             "the cluster ID differs from the cluster ID recorded in the store",
             hint(
                 "If this cluster was restored, take a snapshot. etcd-dr then compares the data with the store and "
@@ -368,22 +375,22 @@ def unexpected_id(check: ClusterRound) -> Iterator[Found]:
                 ShellCommand("etcd-dr members"),
             ),
             evidence={
-                "cluster_id": id_text(cluster_id),
-                "expected": listing(map(id_text, known_ids)),
+                "cluster_id": format_etcd_id(cluster_id),
+                "expected": comma_separated(map(format_etcd_id, known_ids)),
                 "store": facts.store,
             },
         )
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "endpoint.foreign",
         "critical",
         "An endpoint belongs to a different cluster than the other endpoints.",
         "Remove the endpoint from the configuration, or replace the member that was started separately.",
     )
 )
-def foreign(check: ClusterRound) -> Iterator[Found]:
+def foreign_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report endpoints that belong to another cluster.
 
     The rule reports nothing if the correct cluster is ambiguous, for example if two clusters have the same size.
@@ -392,7 +399,7 @@ def foreign(check: ClusterRound) -> Iterator[Found]:
         return
     for endpoint in check.view.foreign:
         cluster_id = status_of(endpoint).cluster_id
-        yield Found(
+        yield RuleMatch(
             (
                 "the member has formed a separate cluster with the same cluster ID after losing its data or "
                 "starting with --force-new-cluster"
@@ -405,22 +412,25 @@ def foreign(check: ClusterRound) -> Iterator[Found]:
                 ShellCommand(check.commands.etcdctl(endpoint.endpoint, "member", "list", "-w", "table")),
             ),
             member=endpoint.endpoint,
-            evidence={"cluster_id": id_text(cluster_id), "expected_cluster_id": id_text(check.view.cluster_id)},
+            evidence={
+                "cluster_id": format_etcd_id(cluster_id),
+                "expected_cluster_id": format_etcd_id(check.view.cluster_id),
+            },
         )
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "endpoint.duplicate",
         "warning",
         "Two endpoints point to the same member, so another member may be unmonitored.",
         "Configure the client URL of each member.",
     )
 )
-def duplicate(check: ClusterRound) -> Iterator[Found]:
+def duplicate_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
     for first, second in check.view.duplicates:
         if first.is_configured and second.is_configured:
-            yield Found(
+            yield RuleMatch(
                 f"the endpoint points to the same member as {first.endpoint}",
                 hint(
                     "Configure the client URL of each member instead of a load-balanced or duplicate URL. List the "
@@ -433,22 +443,22 @@ def duplicate(check: ClusterRound) -> Iterator[Found]:
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "endpoint.balanced",
         "info",
         "An endpoint is load-balanced, so each connection can reach a different member.",
         "Configure the client URL of each member, so that all members are monitored.",
     )
 )
-def balanced(check: ClusterRound) -> Iterator[Found]:
+def load_balanced_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report endpoints that reach several members through a load balancer, a Kubernetes Service or round-robin DNS."""
     for endpoint, status in check.view.statuses:
         if endpoint.is_configured and endpoint.other_members:
-            responding = sum(row.seen is not None for row in check.view.listed)
-            backends = listing(sorted(map(check.view.label, (status.member_id, *endpoint.other_members))))
-            yield Found(
+            responding = sum(row.observation is not None for row in check.view.listed)
+            backends = comma_separated(sorted(map(check.view.label, (status.member_id, *endpoint.other_members))))
+            yield RuleMatch(
                 f"the endpoint is load-balanced across several members ({backends}); {responding} of "
-                f"{count(len(check.view.listed), 'listed member')} responded",
+                f"{format_count(len(check.view.listed), 'listed member')} responded",
                 hint(
                     "Configure the client URL of each member, so that all members are monitored. List the members:",
                     ShellCommand("etcd-dr members"),
@@ -459,7 +469,7 @@ def balanced(check: ClusterRound) -> Iterator[Found]:
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "endpoint.proxy",
         "warning, info",
         "The endpoint is an etcd gRPC proxy, so individual members cannot be checked through it. The severity is "
@@ -467,12 +477,12 @@ def balanced(check: ClusterRound) -> Iterator[Found]:
         "Configure the client URL of each member.",
     )
 )
-def proxy(seen: ClusterRound) -> Iterator[Found]:
-    rows = seen.view.listed
-    are_all_reached = bool(rows) and all(row.seen is not None and not row.seen.is_proxy for row in rows)
-    for endpoint in seen.observation.endpoints:
+def proxy_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
+    rows = check.view.listed
+    are_all_reached = bool(rows) and all(row.observation is not None and not row.observation.is_proxy for row in rows)
+    for endpoint in check.observation.endpoints:
         if endpoint.is_proxy:
-            yield Found(
+            yield RuleMatch(
                 "the endpoint is a gRPC proxy; every member was also checked directly"
                 if are_all_reached
                 else "the endpoint is a gRPC proxy, so the individual members cannot be checked through it",
@@ -489,29 +499,29 @@ def proxy(seen: ClusterRound) -> Iterator[Found]:
 @rule.cluster(
     *FAULTS[Cause.NO_SPACE].codes,
     *FAULTS[Cause.FALSE_CORRUPT].codes,
-    Code(
+    FindingCode(
         "alarm.other",
         "critical",
         "etcd raised an alarm that this version of etcd-dr does not recognize.",
         "See etcd's release notes.",
     ),
 )
-def alarms(check: ClusterRound) -> Iterator[Found]:
+def alarms(check: ClusterCheck) -> Iterator[RuleMatch]:
     etcdctl = check.commands.etcdctl
     first_nospace_member = ""  # The NOSPACE remedy covers all members, so only the first finding includes it.
-    for alarm, endpoints in raised_alarms(check.view).items():
+    for alarm, endpoints in active_alarms(check.view).items():
         code = {"NOSPACE": "alarm.nospace", "CORRUPT": "alarm.corrupt"}.get(alarm.kind, "alarm.other")
         if alarm.kind == "NOSPACE":
             remedy = (
                 f"Resolve the NOSPACE alarm on {first_nospace_member}. The same steps also clear this alarm."
                 if first_nospace_member
-                else make_room(check)
+                else nospace_hint(check)
             )
-            summary, next_step = told(Cause.NO_SPACE, make_room=remedy)
+            summary, next_step = describe_fault(Cause.NO_SPACE, make_room=remedy)
             first_nospace_member = first_nospace_member or check.view.label(alarm.member_id)
         elif alarm.kind == "CORRUPT":
             compare_command = etcdctl(endpoints[0], "endpoint", "hashkv", "--cluster", "-w", "table")
-            summary, next_step = told(Cause.FALSE_CORRUPT, compare=compare_command)
+            summary, next_step = describe_fault(Cause.FALSE_CORRUPT, compare=compare_command)
         else:
             summary = f"etcd raised the alarm {alarm.kind}"
             inspect_command = etcdctl(endpoints[0], "alarm", "list")
@@ -521,31 +531,31 @@ def alarms(check: ClusterRound) -> Iterator[Found]:
                 ShellCommand(inspect_command),
             )
         is_listed = check.view.members is None or check.view.members.by_id(alarm.member_id) is not None
-        yield Found(
+        yield RuleMatch(
             summary if is_listed else f"{summary} (raised by a member that is no longer listed)",
             next_step,
             member=check.view.label(alarm.member_id),
             evidence={
                 "kind": alarm.kind,
-                "member_id": id_text(alarm.member_id),
+                "member_id": format_etcd_id(alarm.member_id),
                 "member_is_listed": is_listed,
-                "told_by": listing(endpoints),
+                "told_by": comma_separated(endpoints),
             },
             code=code,
         )
 
 
-_DIVERGED = Code(
+_DIVERGED = FindingCode(
     "members.diverged",
     "critical, warning",
     "Members have different revisions at the same applied index, or different HashKV values at the same revision.",
     "Keep a snapshot of each diverged copy. See `etcd-dr docs runbooks/divergence`.",
-    may_pass=True,
+    may_be_transient=True,
 )
 
 
 @rule.cluster(_DIVERGED)
-def diverged_by_revision(check: ClusterRound) -> Iterator[Found]:
+def diverged_by_revision(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report members that applied the same raft entries but have different revisions (etcd#13766).
 
     The finding becomes critical when a second health check confirms it.
@@ -553,17 +563,17 @@ def diverged_by_revision(check: ClusterRound) -> Iterator[Found]:
     diverged: list[tuple[EndpointObservation, MemberStatus]] = []
     is_confirmed = False
     for (left, left_status), (right, right_status) in combinations(check.view.statuses, 2):
-        if _differ(left, right):
+        if _have_diverged(left, right):
             diverged += [(left, left_status), (right, right_status)]
-            is_confirmed = is_confirmed or _differed_before(check, {left_status.member_id, right_status.member_id})
+            is_confirmed = is_confirmed or _had_diverged(check, {left_status.member_id, right_status.member_id})
     if not diverged:
         return
 
     first, _ = diverged[0]
-    yield Found(
+    yield RuleMatch(
         "members that applied the same raft entries have different revisions"
         + ("" if is_confirmed else " (not yet confirmed by a second check)"),
-        _compare_hashes(check, first.endpoint),
+        _compare_hashes_hint(check, first.endpoint),
         evidence={
             check.view.label_of(endpoint): f"revision {status.revision} at index {status.raft_applied_index}"
             for endpoint, status in diverged
@@ -573,7 +583,7 @@ def diverged_by_revision(check: ClusterRound) -> Iterator[Found]:
     )
 
 
-def _differ(left: EndpointObservation, right: EndpointObservation) -> bool:
+def _have_diverged(left: EndpointObservation, right: EndpointObservation) -> bool:
     """Return whether the revisions of two members show that their data has diverged.
 
     etcd does not read the revision and the applied index atomically, so they are compared directly only if both members
@@ -585,10 +595,10 @@ def _differ(left: EndpointObservation, right: EndpointObservation) -> bool:
     are_idle = left.is_settled and right.is_settled
     if left_status and right_status and are_idle and left_status.raft_applied_index == right_status.raft_applied_index:
         return left_status.revision != right_status.revision
-    return bool(left.revisions_of_its_own(right) or right.revisions_of_its_own(left))
+    return bool(left.unexplained_revisions(right) or right.unexplained_revisions(left))
 
 
-def _differed_before(check: ClusterRound, pair: set[int]) -> bool:
+def _had_diverged(check: ClusterCheck, pair: set[int]) -> bool:
     """Return whether the two members had also diverged in the previous health check."""
     endpoints = check.history[-1].endpoints if check.history else ()
     before = {
@@ -596,11 +606,11 @@ def _differed_before(check: ClusterRound, pair: set[int]) -> bool:
         for endpoint in reversed(endpoints)
         if endpoint.latest_status is not None
     }
-    return pair <= before.keys() and _differ(*(before[member_id] for member_id in pair))
+    return pair <= before.keys() and _have_diverged(*(before[member_id] for member_id in pair))
 
 
 @rule.cluster(_DIVERGED)
-def diverged_by_hash(check: ClusterRound) -> Iterator[Found]:
+def diverged_by_hash(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report members that have different HashKV values at the same revision and compact revision.
 
     The hashes come from snapshot verification. A health check does not request them, because hashing delays the member.
@@ -623,14 +633,14 @@ def diverged_by_hash(check: ClusterRound) -> Iterator[Found]:
             if votes * 2 > len(hashes)
             else []
         )
-        yield Found(
-            f"the data on {listing(outliers)} differs from the data on the majority of members"
+        yield RuleMatch(
+            f"the data on {comma_separated(outliers)} differs from the data on the majority of members"
             if outliers
             else (
-                f"the members {listing(hashes)} have different data, and there is no majority to show which copy is "
+                f"the members {comma_separated(hashes)} have different data, and there is no majority to show which copy is "
                 "correct"
             ),
-            _compare_hashes(check, check.view.answering[0].endpoint if check.view.answering else "URL"),
+            _compare_hashes_hint(check, check.view.reachable[0].endpoint if check.view.reachable else "URL"),
             evidence={member: f"hash {live_hash} at revision {revision}" for member, live_hash in hashes.items()}
             | {
                 "revision": revision,
@@ -641,7 +651,7 @@ def diverged_by_hash(check: ClusterRound) -> Iterator[Found]:
         )
 
 
-def _compare_hashes(check: ClusterRound, endpoint: str) -> str:
+def _compare_hashes_hint(check: ClusterCheck, endpoint: str) -> str:
     return hint(
         "Compare the hashes while the cluster is idle:",
         ShellCommand(check.commands.etcdctl(endpoint, "endpoint", "hashkv", "--cluster", "-w", "table")),
@@ -651,7 +661,7 @@ def _compare_hashes(check: ClusterRound, endpoint: str) -> str:
 
 
 @rule.hosts(
-    Code(
+    FindingCode(
         "data.several_clusters",
         "critical",
         "Members reject each other's connections.",
@@ -660,15 +670,15 @@ def _compare_hashes(check: ClusterRound, endpoint: str) -> str:
         "The cluster ID in the header of each node's WAL.",
     )
 )
-def data_of_several_clusters(observation: HostsObservation) -> Iterator[Found]:
+def mixed_cluster_data(observation: HostsObservation) -> Iterator[RuleMatch]:
     nodes: dict[str, list[str]] = {}
     for node in observation.nodes:
         if node.data is not None and node.data.cluster_id is not None:
-            nodes.setdefault(id_text(node.data.cluster_id), []).append(node.name)
+            nodes.setdefault(format_etcd_id(node.data.cluster_id), []).append(node.name)
     if len(nodes) > 1:
-        yield Found(
+        yield RuleMatch(
             "the nodes have data from different clusters: "
-            + "; ".join(f"{cluster} on {listing(names)}" for cluster, names in nodes.items()),
+            + "; ".join(f"{cluster} on {comma_separated(names)}" for cluster, names in nodes.items()),
             hint(
                 "Do not wipe any node. Either only some nodes were restored, or a node came from another cluster. "
                 "Identify the correct cluster:",
@@ -677,12 +687,12 @@ def data_of_several_clusters(observation: HostsObservation) -> Iterator[Found]:
                 "Then plan a recovery:",
                 ShellCommand("etcd-dr recover plan"),
             ),
-            evidence={cluster: listing(names) for cluster, names in nodes.items()},
+            evidence={cluster: comma_separated(names) for cluster, names in nodes.items()},
         )
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "etcd.views_differ",
         "critical",
         "`talosctl etcd members` shows different members on different nodes.",
@@ -691,7 +701,7 @@ def data_of_several_clusters(observation: HostsObservation) -> Iterator[Found]:
         "The member IDs that each node reports locally (EtcdMemberList with query_local).",
     )
 )
-def differing_views(observation: TalosObservation) -> Iterator[Found]:
+def differing_views(observation: TalosObservation) -> Iterator[RuleMatch]:
     """Report nodes whose member lists have no member in common.
 
     Smaller differences are reported as `members.lists_differ`. Members are compared by ID, because their names are
@@ -703,12 +713,12 @@ def differing_views(observation: TalosObservation) -> Iterator[Found]:
         if node.members.value
     }
     if len(views) > 1 and not frozenset.intersection(*views.values()):
-        yield Found(
+        yield RuleMatch(
             "the members belong to different clusters",
             hint(
                 "Bootstrapping twice creates two clusters. You must decide which one to keep. Before you change "
                 "anything, take a snapshot of each cluster:",
                 ShellCommand("etcd-dr snapshot save --endpoint NODE"),
             ),
-            evidence={address: listing(sorted(map(id_text, ids))) for address, ids in views.items()},
+            evidence={address: comma_separated(sorted(map(format_etcd_id, ids))) for address, ids in views.items()},
         )

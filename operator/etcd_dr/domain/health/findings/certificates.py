@@ -11,40 +11,40 @@ from dataclasses import dataclass
 from datetime import timedelta
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.findings import Code, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.findings import FindingCode, Severity
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import Found, listing
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.members.cluster_view import ClusterView, local_faults
 from etcd_dr.domain.members.observation import Certificate, CertificateRole, Observation
-from etcd_dr.domain.nodes.clients import printed_by
-from etcd_dr.domain.nodes.platforms import platform_named, show_certificate
+from etcd_dr.domain.nodes.platforms import get_platform, show_certificate_command
+from etcd_dr.domain.nodes.pod_clients import print_key_command
 from etcd_dr.domain.nodes.report import HostCertificate, NodeReport
-from etcd_dr.domain.text import count
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.text import format_count
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint
 
 _DAY = timedelta(days=1)
-_SOON = timedelta(days=30)
+_EXPIRY_WARNING_PERIOD = timedelta(days=30)
 # Talos issues six-hour certificates to pods, and its controller renews them when one hour is left. For such short-lived
 # certificates, the warning must not start until the renewal is overdue.
-_IN_A_POD = timedelta(hours=12)
-_LEFT_IN_A_POD = 1 / 12
-_AUTHORITY_OF = {
+_TALOS_POD_MAX_LIFETIME = timedelta(hours=12)
+_TALOS_POD_WARNING_SHARE = 1 / 12
+_CA_FLAGS = {
     "cert-file": "trusted-ca-file",
     "peer-cert-file": "peer-trusted-ca-file",
     "etcd-certfile": "trusted-ca-file",  # etcd must trust kube-apiserver's client certificate.
 }
-_URLS_OF = {"cert-file": "advertise-client-urls", "peer-cert-file": "initial-advertise-peer-urls"}
-_FILES = "The etcd certificates and kube-apiserver's etcd client certificate on each node."
+_URL_FLAGS = {"cert-file": "advertise-client-urls", "peer-cert-file": "initial-advertise-peer-urls"}
+_FILES_CHECK = "The etcd certificates and kube-apiserver's etcd client certificate on each node."
 
 
-_CLIENT_OF_ETCD = "etcd-certfile"
-_USES = {
+_APISERVER_CERT_FLAG = "etcd-certfile"
+_PURPOSES = {
     "cert-file": ("etcd presents this certificate to its clients", "etcd-server"),
     "peer-cert-file": ("etcd presents this certificate to the other members", "etcd-peer"),
-    _CLIENT_OF_ETCD: ("kube-apiserver presents this certificate to etcd", "apiserver-etcd-client"),
+    _APISERVER_CERT_FLAG: ("kube-apiserver presents this certificate to etcd", "apiserver-etcd-client"),
 }
 """Maps each certificate flag to a description of the certificate's purpose and its name in kubeadm."""
 
@@ -63,14 +63,14 @@ class _ObservedCertificate:
 
 def all_certificates(observation: Observation, view: ClusterView) -> tuple[Certificate, ...]:
     """Return the distinct member, client and CA certificates, in that order."""
-    return tuple(observed.certificate for observed in _all_shown(observation, view))
+    return tuple(observed.certificate for observed in _collect_certificates(observation, view))
 
 
-def _all_shown(observation: Observation, view: ClusterView) -> Iterable[_ObservedCertificate]:
+def _collect_certificates(observation: Observation, view: ClusterView) -> Iterable[_ObservedCertificate]:
     """Return the distinct certificates. A certificate shared by several members is attributed to the first member."""
     presented = [(endpoint.http.certificate.value, view.label_of(endpoint)) for endpoint in observation.endpoints]
     presented += [(peer.certificate.value, view.label(peer.member_id)) for peer in observation.peer_certificates]
-    local = observation.own_certificates.value or ()
+    local = observation.local_certificates.value or ()
     leaves = [_ObservedCertificate(certificate, member) for certificate, member in presented if certificate is not None]
     leaves += [_ObservedCertificate(certificate) for certificate in local if certificate.role is CertificateRole.CLIENT]
 
@@ -88,63 +88,67 @@ def _all_shown(observation: Observation, view: ClusterView) -> Iterable[_Observe
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "certificate.expired",
         "critical, info",
         "A certificate has expired. Existing connections keep working, but new connections fail.",
         "Renew the certificate. See `etcd-dr docs runbooks/certificates`.",
     ),
-    Code(
+    FindingCode(
         "certificate.expiring",
         "warning, critical, info",
         "A certificate expires within 30 days, or a CA certificate expires within 90 days. The severity is "
         "`critical` within 7 days, or within 30 days for a CA certificate.",
         "Renew the certificate. See `etcd-dr docs runbooks/certificates`.",
     ),
-    Code(
+    FindingCode(
         "certificate.not_yet_valid",
         "critical, info",
         "A certificate is not valid yet. This usually means that a clock is wrong.",
         "Check the clocks first.",
     ),
 )
-def validity(check: ClusterRound) -> Iterator[Found]:
-    for observed in _all_shown(check.observation, check.view):
+def validity(check: ClusterCheck) -> Iterator[RuleMatch]:
+    for observed in _collect_certificates(check.observation, check.view):
         certificate = observed.certificate
         remaining = certificate.remaining(check.now)
-        warning, critical = _limits(check, certificate)
+        warning, critical = _expiry_thresholds(check, certificate)
         severity = Severity.CRITICAL
         if certificate.not_before > check.now:
             code = "certificate.not_yet_valid"
             problem = "is not valid yet"
         elif remaining <= timedelta(0):
             code = "certificate.expired"
-            problem = f"expired {_span(-remaining)} ago"
+            problem = f"expired {_format_duration(-remaining)} ago"
         elif remaining <= warning:
             code = "certificate.expiring"
-            problem = f"expires in {_span(remaining)}"
+            problem = f"expires in {_format_duration(remaining)}"
             if remaining > critical:
                 severity = Severity.WARNING
         else:
             continue
 
         source = certificate.source
-        command = show_certificate(source) if "://" in source else check.commands.show_file(source)
-        if print_command := printed_by(source):
+        command = show_certificate_command(source) if "://" in source else check.commands.show_certificate_file(source)
+        if print_command := print_key_command(source):
             command = f"{print_command} | openssl x509 -noout -subject -dates"
-        yield Found(
+        yield RuleMatch(
             f"the {'CA' if certificate.role == 'ca' else certificate.role} certificate {problem}"
             + ("" if observed.is_in_use else ", but none of the checked certificates was issued by this CA"),
-            hint(check.commands.renew(certificate.role), "To inspect the certificate, run:", ShellCommand(command)),
+            hint(
+                check.commands.renew_certificate_hint(certificate.role),
+                "To inspect the certificate, run:",
+                ShellCommand(command),
+            ),
             member=observed.member or source,
             evidence={
                 "role": certificate.role.value,
                 "subject": certificate.subject,
                 "issuer": certificate.issuer,
-                "not_before": exact_time_document(certificate.not_before),
-                "not_after": exact_time_document(certificate.not_after),
+                "not_before": format_rfc3339_exact(certificate.not_before),
+                "not_after": format_rfc3339_exact(certificate.not_after),
                 "source": source,
-                "our_clock": exact_time_document(check.now),
+                "our_clock": format_rfc3339_exact(check.now),
             },
             about=f"{certificate.role} {certificate.serial}",
             code=code,
@@ -152,7 +156,7 @@ def validity(check: ClusterRound) -> Iterator[Found]:
         )
 
 
-def _limits(check: ClusterRound, certificate: Certificate) -> tuple[timedelta, timedelta]:
+def _expiry_thresholds(check: ClusterCheck, certificate: Certificate) -> tuple[timedelta, timedelta]:
     """Return the warning and critical thresholds for the certificate's remaining validity."""
     thresholds = check.thresholds
     warning = thresholds.certificate_warning_days
@@ -161,35 +165,35 @@ def _limits(check: ClusterRound, certificate: Certificate) -> tuple[timedelta, t
         warning = thresholds.ca_warning_days
         critical = thresholds.ca_critical_days
     share = thresholds.certificate_lifetime_share
-    if check.commands.has_machine_api and certificate.lifetime <= _IN_A_POD:
-        share = min(share, _LEFT_IN_A_POD)
+    if check.commands.has_machine_api and certificate.lifetime <= _TALOS_POD_MAX_LIFETIME:
+        share = min(share, _TALOS_POD_WARNING_SHARE)
     max_warning_days = share * (certificate.lifetime / _DAY)
     scale = min(1.0, max_warning_days / warning) if warning else 0.0
     return warning * scale * _DAY, critical * scale * _DAY
 
 
-def _span(duration: timedelta) -> str:
+def _format_duration(duration: timedelta) -> str:
     hours = duration / timedelta(hours=1)
     if hours >= 48:
         return f"{hours / 24:.0f} days"
     if hours >= 1:
-        return count(round(hours), "hour")
+        return format_count(round(hours), "hour")
     return "less than an hour"
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "certificate.unreadable",
         "warning",
         "etcd-dr cannot read its own certificate files.",
         "Correct the file paths or permissions.",
     )
 )
-def unreadable(check: ClusterRound) -> Iterator[Found]:
-    failure = check.observation.own_certificates.failure
+def unreadable(check: ClusterCheck) -> Iterator[RuleMatch]:
+    failure = check.observation.local_certificates.failure
     # Local faults are already reported as `access.local_fault`.
     if failure is not None and not local_faults(check.observation):
-        yield Found(
+        yield RuleMatch(
             f"cannot read etcd-dr's certificate files: {failure.message}",
             failure.next_step
             or hint(
@@ -200,28 +204,31 @@ def unreadable(check: ClusterRound) -> Iterator[Found]:
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "cert.expired",
         "critical",
         "A certificate has expired. The cluster often keeps working until a member restarts.",
         "Renew the certificates on every node before another member restarts. etcd reloads its certificates "
         "automatically. Restart kube-apiserver after you renew its client certificate.",
-        _FILES,
+        _FILES_CHECK,
     ),
-    Code(
+    FindingCode(
         "cert.expiring",
         "warning",
         "A certificate expires within 30 days.",
         "Renew the certificate now, while etcd is working.",
-        _FILES,
+        _FILES_CHECK,
     ),
 )
-def dates_of_files(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def file_validity(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     for certificate in node.certificates:
         expiry = f"{certificate.not_after:%Y-%m-%d %H:%M} UTC"
         remaining = certificate.not_after - observation.taken_at
         is_not_yet_valid = certificate.not_before > observation.taken_at
-        if remaining > min(_SOON, (certificate.not_after - certificate.not_before) / 5) and not is_not_yet_valid:
+        if (
+            remaining > min(_EXPIRY_WARNING_PERIOD, (certificate.not_after - certificate.not_before) / 5)
+            and not is_not_yet_valid
+        ):
             continue
         if is_not_yet_valid:
             problem = f"is not valid before {certificate.not_before:%Y-%m-%d %H:%M} UTC"
@@ -229,12 +236,12 @@ def dates_of_files(observation: HostsObservation, node: NodeReport) -> Iterator[
             problem = (
                 f"expired at {expiry}"
                 if remaining < timedelta(0)
-                else f"expires in {count(remaining.days, 'day')}, at {expiry}"
+                else f"expires in {format_count(remaining.days, 'day')}, at {expiry}"
             )
-        yield Found(
+        yield RuleMatch(
             f"{certificate.path} {problem}",
             hint(
-                _renewal(observation, node, certificate),
+                _renewal_hint(observation, node, certificate),
                 "To inspect the certificate, run:",
                 ShellCommand(node.command(f"openssl x509 -noout -subject -dates -in {certificate.path}")),
             ),
@@ -244,34 +251,34 @@ def dates_of_files(observation: HostsObservation, node: NodeReport) -> Iterator[
         )
 
 
-def _renewal(observation: HostsObservation, node: NodeReport, certificate: HostCertificate) -> str:
+def _renewal_hint(observation: HostsObservation, node: NodeReport, certificate: HostCertificate) -> str:
     """Return a hint that explains the certificate's purpose, how to renew it and what to restart.
 
     etcd reloads its certificate files for every incoming and outgoing connection (client/pkg/transport,
     TLSInfo.baseConfig).
     """
-    if certificate.is_authority or certificate.flag not in _USES:
+    if certificate.is_authority or certificate.flag not in _PURPOSES:
         return "This is a CA certificate. Plan its renewal, because it affects every certificate that the CA signed."
-    purpose, kubeadm_name = _USES[certificate.flag]
+    purpose, kubeadm_name = _PURPOSES[certificate.flag]
     renew = "Renew the certificate with the same CA and the same names, and save it to the same file."
     if observation.has_kubelet:
         renew = hint("Renew the certificate:", ShellCommand(node.command(f"kubeadm certs renew {kubeadm_name}")))
     advice = hint(f"{purpose}. After it expires, existing connections keep working, but new connections fail.", renew)
-    if certificate.flag != _CLIENT_OF_ETCD:
+    if certificate.flag != _APISERVER_CERT_FLAG:
         return hint(advice, "No restart is needed, because etcd reloads the certificate for each connection.")
-    restart = node.command(platform_named(observation.platform).restart_api_server)
+    restart = node.command(get_platform(observation.platform).restart_api_server)
     return hint(advice, "Do not restart etcd. After the renewal, restart kube-apiserver:", ShellCommand(restart))
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "cert.missing",
         "critical",
         "etcd exits at startup with an error about a missing file.",
         "Restore the file from a snapshot's companion files, or reissue it from the same CA.",
         "The files that etcd's flags refer to.",
     ),
-    Code(
+    FindingCode(
         "cert.key_readable",
         "warning",
         "A private key is readable by other users.",
@@ -279,10 +286,10 @@ def _renewal(observation: HostsObservation, node: NodeReport, certificate: HostC
         "The mode of the key files.",
     ),
 )
-def files(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def missing_or_exposed_files(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     for file in node.files:
         if not file.exists:
-            yield Found(
+            yield RuleMatch(
                 f"{file.path} does not exist, but etcd or kube-apiserver is configured to use it",
                 hint(
                     "Reissue the file, or restore it from a snapshot's companion files:",
@@ -294,7 +301,7 @@ def files(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
                 code="cert.missing",
             )
         elif file.path.endswith(".key") and file.mode & 0o044:
-            yield Found(
+            yield RuleMatch(
                 f"{file.path} has mode {file.mode:04o}, so other users can read the private key",
                 hint("Restrict the permissions:", ShellCommand(node.command(f"chmod 600 {file.path}"))),
                 about=file.path,
@@ -303,7 +310,7 @@ def files(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "cert.names",
         "critical, warning",
         "The members reject a node after its address changed.",
@@ -311,9 +318,9 @@ def files(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The subject alternative names, compared with the advertised URLs.",
     )
 )
-def names(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def name_mismatch(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     for certificate in node.certificates:
-        flag = _URLS_OF.get(certificate.flag)
+        flag = _URL_FLAGS.get(certificate.flag)
         if flag is None or node.etcd is None or not certificate.names:
             continue
         hosts = {urlsplit(url).hostname or "" for url in node.etcd.urls(flag)} - {""}
@@ -322,22 +329,22 @@ def names(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
             host for host in hosts if not valid_names & {host.lower(), f"*.{host.lower().partition('.')[2]}"}
         )
         if missing:
-            yield Found(
+            yield RuleMatch(
                 f"{certificate.path} is not valid for all of the member's advertised hosts (missing: "
-                f"{listing(missing)})",
+                f"{comma_separated(missing)})",
                 hint(
                     "Reissue the certificate. Either the node's address or name changed after it was issued, or it "
                     "was copied from another node. To show its subject alternative names, run:",
                     ShellCommand(node.command(f"openssl x509 -noout -ext subjectAltName -in {certificate.path}")),
                 ),
-                evidence={"holds": listing(sorted(certificate.names))[:300]},
+                evidence={"holds": comma_separated(sorted(certificate.names))[:300]},
                 about=certificate.path,
                 severity=Severity.CRITICAL if certificate.flag == "peer-cert-file" else Severity.WARNING,
             )
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "cert.foreign",
         "critical",
         'etcd reports "tls: bad certificate" on one node.',
@@ -345,12 +352,12 @@ def names(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The certificate's issuer key ID, compared with the CA on the same node.",
     )
 )
-def signed_by_another(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def wrong_issuer(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     for certificate in node.certificates:
-        flag = _AUTHORITY_OF.get(certificate.flag, "")
-        signers = _authorities(node, flag)
+        flag = _CA_FLAGS.get(certificate.flag, "")
+        signers = _ca_key_ids(node, flag)
         if signers and certificate.issuer_key_id and certificate.issuer_key_id not in signers:
-            yield Found(
+            yield RuleMatch(
                 f"{certificate.path} was not signed by the CA in --{flag}",
                 hint(
                     "Compare the certificate and the CA with those on another node before you replace either file. "
@@ -362,7 +369,7 @@ def signed_by_another(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.hosts(
-    Code(
+    FindingCode(
         "cert.authorities_differ",
         "critical",
         'etcd reports "tls: unknown certificate authority" for connections between nodes.',
@@ -370,23 +377,23 @@ def signed_by_another(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The key IDs of the CAs on all nodes.",
     )
 )
-def authorities_differ(observation: HostsObservation) -> Iterator[Found]:
+def authorities_differ(observation: HostsObservation) -> Iterator[RuleMatch]:
     for flag in ("trusted-ca-file", "peer-trusted-ca-file"):
-        keys = {node.name: key_ids for node in observation.nodes if (key_ids := _authorities(node, flag))}
+        keys = {node.name: key_ids for node in observation.nodes if (key_ids := _ca_key_ids(node, flag))}
         if len(keys) > 1 and not frozenset.intersection(*keys.values()):
-            yield Found(
+            yield RuleMatch(
                 f"the nodes trust different CAs (--{flag})",
                 hint(
                     "The nodes cannot connect to each other. A reinstalled or cloned node may have a different CA. "
                     "Use the CA that signed most of the certificates. Compare the CA fingerprint on each node:",
                     ShellCommand("openssl x509 -noout -fingerprint -sha256 -in /etc/kubernetes/pki/etcd/ca.crt"),
                 ),
-                evidence={name: listing(sorted(key_ids))[:120] for name, key_ids in keys.items()},
+                evidence={name: comma_separated(sorted(key_ids))[:120] for name, key_ids in keys.items()},
                 about=flag,
             )
 
 
-def _authorities(node: NodeReport, flag: str) -> frozenset[str]:
+def _ca_key_ids(node: NodeReport, flag: str) -> frozenset[str]:
     return frozenset(
         certificate.key_id for certificate in node.certificates if certificate.flag == flag and certificate.key_id
     )

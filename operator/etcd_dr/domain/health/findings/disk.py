@@ -10,31 +10,31 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
-from etcd_dr.domain.cluster import FEWEST_WITH_TOLERANCE, MemberStatus
-from etcd_dr.domain.findings import Code, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.cluster import MIN_FAULT_TOLERANT_VOTERS, MemberStatus
+from etcd_dr.domain.findings import FindingCode, Severity
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
-from etcd_dr.domain.health.faults import FAULTS, has_only_its_log, is_full, told
+from etcd_dr.domain.health.faults import FAULTS, describe_fault, has_only_wal, is_disk_full
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import Found, listing
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
 from etcd_dr.domain.health.report import quota_bytes
-from etcd_dr.domain.members.cluster_view import raised_alarms
+from etcd_dr.domain.members.cluster_view import active_alarms
 from etcd_dr.domain.members.observation import EndpointObservation, Histogram, MemberMetrics
-from etcd_dr.domain.nodes.disk_space import shortages
-from etcd_dr.domain.nodes.etcd import COPY_HELD_OPEN, DataState
+from etcd_dr.domain.nodes.disk_space import find_disk_shortages
+from etcd_dr.domain.nodes.etcd import COPY_DELETED_DATABASE, DataState
 from etcd_dr.domain.nodes.platforms import talosctl
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import DATA_DIRECTORY, TalosReport
 from etcd_dr.hints import ShellCommand, hint
 
-HOW_IT_IS_NOW = hint(
+MEASURE_AGAIN_HINT = hint(
     "To measure the current value, monitor the cluster for a minute:", ShellCommand("etcd-dr health --watch")
 )
 """The first step to suggest if a measurement covers the entire time since etcd started."""
 
-_MOMENT_SECONDS = 10.0  # A shorter window with few samples does not show that the latency has recovered.
-_LEAST_AS_SLOW = 2
+_MIN_WINDOW_SECONDS = 10.0  # A shorter window with few samples does not show that the latency has recovered.
+_MIN_SLOW_SAMPLES = 2
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,17 +53,17 @@ class Latency:
     def is_since_start(self) -> bool:
         return self.window_seconds is None
 
-    def is_now_over(self, limit: float) -> bool:
+    def currently_exceeds(self, limit: float) -> bool:
         """Return whether a percentile above `limit` reflects the current latency and not just an earlier spike."""
         if not self.is_since_start:
             return True
         within = max((count for bound, count in self.newest.buckets if bound <= limit), default=0.0)
         slow = self.newest.count - within
-        return slow >= _LEAST_AS_SLOW and slow * 2 >= self.newest.count
+        return slow >= _MIN_SLOW_SAMPLES and slow * 2 >= self.newest.count
 
 
-def latency(
-    check: ClusterRound,
+def measure_latency(
+    check: ClusterCheck,
     endpoint: EndpointObservation,
     read: Callable[[MemberMetrics], Histogram],
     *,
@@ -77,7 +77,7 @@ def latency(
     metrics = endpoint.http.metrics.value
     if metrics is None:
         return Latency(Histogram())
-    for taken_at, earlier in check.past.get(check.view.member_id(endpoint), ()):
+    for taken_at, earlier in check.member_history.get(check.view.member_id(endpoint), ()):
         seconds = (check.now - taken_at).total_seconds()
         before = earlier.http.metrics.value
         if before is None or before.process_started_at != metrics.process_started_at:
@@ -85,28 +85,28 @@ def latency(
         if seconds > check.thresholds.disk_window_seconds:
             continue
         recent = read(metrics).since(read(before))
-        if recent.count < min_samples and seconds < _MOMENT_SECONDS:
+        if recent.count < min_samples and seconds < _MIN_WINDOW_SECONDS:
             return Latency(read(metrics), newest=recent)
         return Latency(recent, seconds)
     return Latency(read(metrics))
 
 
-_FIND_GROWTH = hint(
+_FIND_GROWTH_HINT = hint(
     "To find out which keys are growing, take a snapshot and count its keys by prefix:",
     ShellCommand("etcd-dr snapshot save"),
 )
-_OVER_NETWORK = ("nfs", "nfs4", "cifs", "smb2", "fuseblk", "fuse", "ceph", "glusterfs")
-_IN_MEMORY = ("tmpfs", "ramfs")
-_ROOM_TO_WRITE = 256 << 20  # The size of four WAL files.
+_NETWORK_FILESYSTEMS = ("nfs", "nfs4", "cifs", "smb2", "fuseblk", "fuse", "ceph", "glusterfs")
+_MEMORY_FILESYSTEMS = ("tmpfs", "ramfs")
+_MIN_FREE_BYTES = 256 << 20  # The size of four WAL files.
 
 
 # Allows for a few writes between the last compaction and the NOSPACE alarm.
-_FEW_REVISIONS = 3
+_MAX_UNCOMPACTED_REVISIONS = 3
 # If live data uses this share of the quota, compaction and defragmentation will not free enough space.
-_ALIVE_SHARE = 0.8
+_LIVE_DATA_SHARE = 0.8
 
 
-def make_room(check: ClusterRound) -> str:
+def nospace_hint(check: ClusterCheck) -> str:
     """Return a hint with the commands that clear a NOSPACE alarm, followed by any caveats.
 
     A member whose database still exceeds its quota raises the alarm again on the next write. The commands therefore
@@ -123,12 +123,12 @@ def make_room(check: ClusterRound) -> str:
     revision = max(status.revision for _, status in statuses)
     raise_quota = (
         "increase --quota-backend-bytes on every member (etcd recommends at most 8 GiB). Set the flag in "
-        f"{commands.settings}"
+        f"{commands.settings_location}"
     )
     full_member = next(
-        (check.view.label_of(endpoint) for endpoint, status in members if _is_alive(endpoint, status)), ""
+        (check.view.label_of(endpoint) for endpoint, status in members if _is_full_of_live_data(endpoint, status)), ""
     )
-    unreachable = listing(row.label for row in check.view.listed if row.seen is None and row.has_started)
+    unreachable = comma_separated(row.label for row in check.view.listed if row.observation is None and row.has_started)
 
     caveats = []
     if full_member:
@@ -136,7 +136,7 @@ def make_room(check: ClusterRound) -> str:
             f"The history is already compacted, but live data still uses most of the quota on {full_member}. To "
             f"prevent another alarm, delete unneeded data, or {raise_quota}."
         )
-    if commands.compacts:
+    if commands.supports_compaction:
         caveats.append(
             "Compact manually, because kube-apiserver cannot compact while the alarm is active. Compaction "
             "removes only overwritten and deleted data."
@@ -153,61 +153,61 @@ def make_room(check: ClusterRound) -> str:
         caveats.append(f"If the alarm returns, the data itself is too large. Delete some data, or {raise_quota}.")
 
     defragment = [commands.defragment(endpoint.endpoint) for endpoint, _ in members]
-    compact = [commands.compact(first, revision)] if commands.compacts else []
+    compact = [commands.compact(first, revision)] if commands.supports_compaction else []
     steps = ["etcd-dr snapshot save", *compact, *defragment, commands.etcdctl(first, "alarm", "disarm")]
     return hint("Run these commands in order:", *map(ShellCommand, steps), *caveats)
 
 
-def _defragment(check: ClusterRound, endpoint: EndpointObservation) -> str:
+def _defragment_command(check: ClusterCheck, endpoint: EndpointObservation) -> str:
     """Return etcd-dr's defragmentation command, or the platform's command if the cluster has no fault tolerance."""
-    tolerates_failure = (check.quorum.voters or 0) >= FEWEST_WITH_TOLERANCE
+    tolerates_failure = (check.quorum.voters or 0) >= MIN_FAULT_TOLERANT_VOTERS
     return "etcd-dr members defragment" if tolerates_failure else check.commands.defragment(endpoint.endpoint)
 
 
-def _is_alive(endpoint: EndpointObservation, status: MemberStatus) -> bool:
+def _is_full_of_live_data(endpoint: EndpointObservation, status: MemberStatus) -> bool:
     """Return whether most of the quota is in use even though the history is fully compacted."""
     quota = quota_bytes(endpoint)
     metrics = endpoint.http.metrics.value
     in_use = status.db_in_use_bytes
     compacted = (metrics.compact_revision if metrics is not None else None) or 0
-    is_compacted = compacted >= 1 and status.revision - compacted <= _FEW_REVISIONS
-    return bool(quota) and is_compacted and (in_use or 0) >= _ALIVE_SHARE * (quota or 0)
+    is_compacted = compacted >= 1 and status.revision - compacted <= _MAX_UNCOMPACTED_REVISIONS
+    return bool(quota) and is_compacted and (in_use or 0) >= _LIVE_DATA_SHARE * (quota or 0)
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "db.near_quota",
         "warning, critical",
         "The database uses at least 75% of its quota. The severity is `critical` at 85%.",
         "Delete unneeded data, compact, and defragment. See `etcd-dr docs runbooks/space`.",
     )
 )
-def near_quota(check: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
+def near_quota(check: ClusterCheck, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[RuleMatch]:
     quota = quota_bytes(endpoint) or check.thresholds.assumed_quota_bytes
     ratio = status.db_size_bytes / quota if quota else 0.0
     if ratio < check.thresholds.quota_warning_ratio:
         return
     in_use = status.db_in_use_bytes
-    defrag = _defragment(check, endpoint)
+    defrag = _defragment_command(check, endpoint)
     next_step = hint(
-        _FIND_GROWTH,
+        _FIND_GROWTH_HINT,
         "Delete unneeded data and compact, or increase --quota-backend-bytes. Then defragment:",
         ShellCommand(defrag),
     )
-    if "NOSPACE" in {alarm.kind for alarm in raised_alarms(check.view)}:
+    if "NOSPACE" in {alarm.kind for alarm in active_alarms(check.view)}:
         next_step = "Follow the steps for the NOSPACE alarm (`alarm.nospace`). They free space on every member."
     elif in_use is not None and in_use < check.thresholds.fragmented_ratio * status.db_size_bytes:
         next_step = hint("Most of the database file is free space. Defragment to reclaim it:", ShellCommand(defrag))
-    elif check.commands.compacts and not check.commands.has_kubelet:
+    elif check.commands.supports_compaction and not check.commands.has_kubelet:
         next_step = hint(
-            _FIND_GROWTH,
+            _FIND_GROWTH_HINT,
             "Delete unneeded data, or increase --quota-backend-bytes. If this cluster backs Kubernetes, "
             "kube-apiserver compacts the history every five minutes. To reclaim space immediately, compact and "
             "defragment:",
             ShellCommand(check.commands.compact(endpoint.endpoint, status.revision)),
             ShellCommand(defrag),
         )
-    yield Found(
+    yield RuleMatch(
         f"the database uses {ratio:.0%} of its quota; at 100%, the cluster rejects writes",
         next_step,
         evidence={"db_size_bytes": status.db_size_bytes, "db_in_use_bytes": in_use, "quota_bytes": int(quota)},
@@ -216,14 +216,14 @@ def near_quota(check: ClusterRound, endpoint: EndpointObservation, status: Membe
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "db.growing",
         "warning",
         "At the current growth rate, the database will reach its quota within four hours.",
         "Find the client that is writing the data.",
     )
 )
-def growing(check: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
+def growing(check: ClusterCheck, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[RuleMatch]:
     horizon = check.thresholds.growth_horizon_seconds
     quota = quota_bytes(endpoint) or check.thresholds.assumed_quota_bytes
     earlier = check.oldest_within(endpoint, horizon)
@@ -236,12 +236,12 @@ def growing(check: ClusterRound, endpoint: EndpointObservation, status: MemberSt
         return
     seconds_until_full = (quota - status.db_size_bytes) * seconds / grown_bytes
     if seconds_until_full < horizon:
-        yield Found(
+        yield RuleMatch(
             f"at the current growth rate, the database will reach its quota in "
             f"{max(0.0, seconds_until_full) / 3600:.1f} hours",
             hint(
                 "Find the client that is writing the data before etcd starts to reject writes.",
-                _FIND_GROWTH,
+                _FIND_GROWTH_HINT,
                 "To check the database size, run:",
                 ShellCommand(check.commands.etcdctl(endpoint.endpoint, "endpoint", "status", "-w", "table")),
             ),
@@ -249,92 +249,92 @@ def growing(check: ClusterRound, endpoint: EndpointObservation, status: MemberSt
         )
 
 
-def needs_defragmentation(check: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> bool:
+def needs_defragmentation(check: ClusterCheck, endpoint: EndpointObservation, status: MemberStatus) -> bool:
     """Return whether the member's database is fragmented.
 
     If the quota is unknown and a NOSPACE alarm is active, the current file size is used as the quota.
     """
     quota = quota_bytes(endpoint) or check.thresholds.assumed_quota_bytes
-    if not quota and any(alarm.kind == "NOSPACE" for alarm in raised_alarms(check.view)):
+    if not quota and any(alarm.kind == "NOSPACE" for alarm in active_alarms(check.view)):
         quota = status.db_size_bytes
     return check.thresholds.is_fragmented(status, quota=quota)
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "db.fragmented",
         "warning",
         "Less than half of the database file is in use, and at least 100 MiB or 10% of the quota can be reclaimed.",
         "Defragment one member at a time. See `etcd-dr docs defragment`.",
     )
 )
-def fragmented(check: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
+def fragmented(check: ClusterCheck, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[RuleMatch]:
     in_use = status.db_in_use_bytes
     size = status.db_size_bytes
     if in_use is None or in_use >= check.thresholds.fragmented_ratio * size:
         return  # If this file still needs defragmentation, `db.near_quota` reports it.
     if needs_defragmentation(check, endpoint, status):
-        yield Found(
+        yield RuleMatch(
             f"only {in_use / size:.0%} of the database file is in use",
             hint(
                 "Defragmentation blocks the member while it runs. Do not run it during a snapshot. Defragment one "
                 "member at a time, and the leader last:",
-                ShellCommand(_defragment(check, endpoint)),
+                ShellCommand(_defragment_command(check, endpoint)),
             ),
             evidence={"db_size_bytes": size, "db_in_use_bytes": in_use},
         )
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "disk.slow_fsync",
         "info, warning, critical",
         "The 99th percentile of WAL fsync latency exceeds 10 ms. The severity is `warning` above 0.5 s and "
         "`critical` above 1 s.",
         "Give etcd a dedicated disk.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def slow_fsync(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
-    return _fsync(check, endpoint)
+def slow_fsync(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[RuleMatch]:
+    return _evaluate_fsync(check, endpoint)
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "disk.slow_commit",
         "info, warning",
         "The 99th percentile of backend commit latency exceeds 25 ms. The severity is `warning` above 0.25 s.",
         "Give etcd a dedicated disk.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def slow_commit(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
+def slow_commit(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[RuleMatch]:
     """Report slow backend commits, unless the WAL fsync finding for the same disk is at least as severe."""
     limits = (check.thresholds.commit_advice_seconds, check.thresholds.commit_warning_seconds, float("inf"))
-    fsync_rank = max((match.severity.rank for match in _fsync(check, endpoint) if match.severity), default=0)
-    for match in _latency(check, endpoint, "backend commit", limits, lambda metrics: metrics.backend_commit):
+    fsync_rank = max((match.severity.rank for match in _evaluate_fsync(check, endpoint) if match.severity), default=0)
+    for match in _evaluate_latency(check, endpoint, "backend commit", limits, lambda metrics: metrics.backend_commit):
         if match.severity is not None and match.severity.rank > fsync_rank:
             yield match
 
 
-def _fsync(check: ClusterRound, endpoint: EndpointObservation) -> Iterator[Found]:
+def _evaluate_fsync(check: ClusterCheck, endpoint: EndpointObservation) -> Iterator[RuleMatch]:
     thresholds = check.thresholds
     limits = (thresholds.fsync_advice_seconds, thresholds.fsync_warning_seconds, thresholds.fsync_critical_seconds)
-    return _latency(check, endpoint, "WAL fsync", limits, lambda metrics: metrics.wal_fsync)
+    return _evaluate_latency(check, endpoint, "WAL fsync", limits, lambda metrics: metrics.wal_fsync)
 
 
-_SHARE_FOR_HALF = 0.2  # The median needs only this share of the samples that the 99th percentile needs.
+_MEDIAN_SAMPLE_SHARE = 0.2  # The median needs only this share of the samples that the 99th percentile needs.
 
 
-def _latency(
-    check: ClusterRound,
+def _evaluate_latency(
+    check: ClusterCheck,
     endpoint: EndpointObservation,
     operation: str,
     limits: tuple[float, float, float],
     read: Callable[[MemberMetrics], Histogram],
-) -> Iterator[Found]:
+) -> Iterator[RuleMatch]:
     min_samples = check.thresholds.disk_min_samples
-    measurement = latency(check, endpoint, read, min_samples=min_samples)
+    measurement = measure_latency(check, endpoint, read, min_samples=min_samples)
     advice, warning, critical = limits
     count = measurement.observed.count
     p99 = measurement.observed.quantile(0.99)
@@ -342,10 +342,10 @@ def _latency(
     has_few_samples = count < min_samples
     percentile = measurement.observed.quantile(0.5 if has_few_samples else 0.99)
     threshold = warning if has_few_samples else advice
-    if p99 is None or percentile is None or count < min_samples * _SHARE_FOR_HALF or percentile <= threshold:
+    if p99 is None or percentile is None or count < min_samples * _MEDIAN_SAMPLE_SHARE or percentile <= threshold:
         return
 
-    is_critical = percentile > critical and measurement.is_now_over(critical)
+    is_critical = percentile > critical and measurement.currently_exceeds(critical)
     if is_critical:
         severity = Severity.CRITICAL
     elif percentile > warning:
@@ -358,10 +358,10 @@ def _latency(
         summary = f"the p99 {operation} latency was up to {p99 * 1000:.0f} ms, measured since etcd started"
         if is_critical:
             summary += ", and is still that high"
-    yield Found(
+    yield RuleMatch(
         summary,
         hint(
-            HOW_IT_IS_NOW if measurement.is_since_start and not is_critical else "",
+            MEASURE_AGAIN_HINT if measurement.is_since_start and not is_critical else "",
             "Give etcd a dedicated disk. Check what else writes to the disk, and measure its sync latency:",
             ShellCommand("iostat -x 5 3"),
             ShellCommand(
@@ -379,7 +379,7 @@ def _latency(
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "data.not_mounted",
         "critical",
         "After a reboot, a member waits for the other members or starts with empty data.",
@@ -389,7 +389,7 @@ def _latency(
         "directory is empty or newly initialized.",
     )
 )
-def data_not_mounted(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def data_not_mounted(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     """Report a node whose etcd disk is not mounted.
 
     The hint also restarts etcd, because a running process would keep using the directory hidden under the mount point.
@@ -403,7 +403,7 @@ def data_not_mounted(observation: HostsObservation, node: NodeReport) -> Iterato
         mount += f" && systemctl restart --no-block {node.unit.name}"
     elif observation.has_kubelet and node.is_running:
         mount += " && timeout 60 crictl stop $(crictl ps -q --name '^etcd$')"
-    yield Found(
+    yield RuleMatch(
         f"{missing}; etcd's data is on the unmounted disk",
         hint(
             "Do not restore a snapshot or remove a member until the disk is mounted. Mount the disk so that etcd "
@@ -423,7 +423,7 @@ _MISSING, _DAMAGED = FAULTS[Cause.FILES_GONE].codes
 
 
 @rule.host(_MISSING)
-def data_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def data_missing(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     data = node.data
     if data is None or not (data.is_empty or data.is_unused):
         return
@@ -431,10 +431,10 @@ def data_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Fo
     if data.is_unused:
         problem = "contains only newly initialized files"
     if node.is_running:
-        yield _deleted_under_etcd(node, data, said=problem)
+        yield _deleted_while_running(node, data, problem=problem)
         return
-    moved = listing(data.moved_by_people)
-    moved_by_recovery = listing(data.kept_by_recoveries)
+    moved = comma_separated(data.moved_manually)
+    moved_by_recovery = comma_separated(data.moved_by_recoveries)
     first_step = ""
     if moved:
         problem += f"; member data was found in {moved}"
@@ -447,7 +447,7 @@ def data_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Fo
     other_node_has_data = any(
         other.data is not None and not (other.data.is_empty or other.data.is_unused) for other in observation.nodes
     )
-    yield Found(
+    yield RuleMatch(
         f"the data directory {data.directory} {problem}",
         hint(
             first_step,
@@ -459,60 +459,60 @@ def data_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Fo
             else "If the data is permanently lost, plan a restore from a snapshot:",
             ShellCommand("etcd-dr recover plan"),
         ),
-        evidence={"set_aside": listing(data.set_aside) or None},
+        evidence={"set_aside": comma_separated(data.set_aside) or None},
     )
 
 
 @rule.host(_DAMAGED)
-def data_damaged(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def data_damaged(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     data = node.data
     if data is None or not data.damage:
         return
-    if node.is_running and not data.is_whole:
-        yield _deleted_under_etcd(node, data, said=f"is damaged ({data.damage})")
+    if node.is_running and not data.is_complete:
+        yield _deleted_while_running(node, data, problem=f"is damaged ({data.damage})")
         return
     next_step = hint(
         "etcd cannot start from this directory. Do not move any files manually. Plan a recovery, which moves the "
         "directory aside and replaces it:",
         ShellCommand("etcd-dr recover plan"),
     )
-    if has_only_its_log(data) and not observation.has_quorum:
+    if has_only_wal(data) and not observation.has_quorum:
         next_step = hint(
             "Start etcd on this node first. The database is missing, but etcd may be able to rebuild it from the "
             "WAL at startup. If etcd exits again, plan a recovery:",
             ShellCommand("etcd-dr recover plan"),
         )
-    yield Found(f"the data directory {data.directory} is damaged: {data.damage}", next_step)
+    yield RuleMatch(f"the data directory {data.directory} is damaged: {data.damage}", next_step)
 
 
-def _deleted_under_etcd(node: NodeReport, data: DataState, *, said: str) -> Found:
+def _deleted_while_running(node: NodeReport, data: DataState, *, problem: str) -> RuleMatch:
     url = next(iter(node.etcd.urls("advertise-client-urls")), "URL") if node.etcd is not None else "URL"
     directories = f"{data.directory}/member/snap {data.directory}/member/wal"
     mkdir_command = node.command(f"mkdir -p {directories}")
-    copy_command = node.command(COPY_HELD_OPEN)
-    return Found(
-        *told(
+    copy_command = node.command(COPY_DELETED_DATABASE)
+    return RuleMatch(
+        *describe_fault(
             Cause.FILES_GONE,
             directory=data.directory,
-            said=said,
+            said=problem,
             make=mkdir_command,
             copy=copy_command,
             url=url,
             node=node.name,
         ),
-        evidence={"set_aside": listing(data.set_aside) or None},
+        evidence={"set_aside": comma_separated(data.set_aside) or None},
     )
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "data.owner",
         "warning, critical",
         'etcd reports "permission denied" after a restore.',
         "Change the owner of all files in the data directory to the user that etcd runs as.",
         "The owners of the data directory and its contents, and the user of the etcd process.",
     ),
-    Code(
+    FindingCode(
         "data.mode",
         "warning",
         "etcd logs a warning about the permissions of its data directory.",
@@ -520,14 +520,14 @@ def _deleted_under_etcd(node: NodeReport, data: DataState, *, said: str) -> Foun
         "The mode of the data directory.",
     ),
 )
-def data_rights(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def data_permissions(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     if not node.data_paths:
         return
     root, *contents = node.data_paths
     inner_owners = {path.owner for path in contents}
-    other_owners = listing(sorted(inner_owners - {root.owner}))
+    other_owners = comma_separated(sorted(inner_owners - {root.owner}))
     if other_owners:
-        yield Found(
+        yield RuleMatch(
             f"{root.path} is owned by UID {root.owner}, but contains files owned by UID {other_owners}",
             hint(
                 "etcd cannot open files that were copied or restored as another user. Change their owner to the "
@@ -539,7 +539,7 @@ def data_rights(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
             severity=Severity.WARNING if node.is_running else Severity.CRITICAL,
         )
     elif node.process_uid is not None and node.process_uid not in (0, root.owner):
-        yield Found(
+        yield RuleMatch(
             f"etcd runs as UID {node.process_uid}, but {root.path} is owned by UID {root.owner}",
             hint(
                 "etcd will not be able to write to the directory after its next restart. Change the owner:",
@@ -548,7 +548,7 @@ def data_rights(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
             code="data.owner",
         )
     if root.mode & 0o077:
-        yield Found(
+        yield RuleMatch(
             f"{root.path} has mode {root.mode:04o}, so other users may be able to read every Secret in it",
             hint(
                 "etcd expects mode 0700 and logs a warning otherwise. Restrict the permissions:",
@@ -559,7 +559,7 @@ def data_rights(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.host(*FAULTS[Cause.DISK_FULL].codes)
-def room(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def disk_space(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     disk = node.disk
     data = node.data
     if disk is None or data is None:
@@ -569,20 +569,20 @@ def room(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
     free_inodes = disk.free_inodes
     total_inodes = disk.total_inodes
     database = data.database_bytes or 0
-    is_out_of_space = is_full(free_bytes=free, free_inodes=None)
-    is_out_of_inodes = is_full(free_bytes=None, free_inodes=free_inodes)
+    is_out_of_space = is_disk_full(free_bytes=free, free_inodes=None)
+    is_out_of_inodes = is_disk_full(free_bytes=None, free_inodes=free_inodes)
     if total and (is_out_of_space or free < min(total * 0.05, 4 * max(256 << 20, 2 * database))):
         commands = (f"df -h {data.directory}", "du -xh --max-depth 2 /var | sort -h | tail")
         inspect_commands = "\n".join(map(node.command, commands))
         free_space = f"{free >> 20} MiB of {total >> 20} MiB"
-        yield Found(
-            *told(Cause.DISK_FULL, free=free_space, directory=data.directory, look=inspect_commands),
+        yield RuleMatch(
+            *describe_fault(Cause.DISK_FULL, free=free_space, directory=data.directory, look=inspect_commands),
             evidence={"free_bytes": free, "total_bytes": total, "database_bytes": database},
             code="disk.full",
             severity=Severity.CRITICAL if is_out_of_space else Severity.WARNING,
         )
     if free_inodes is not None and total_inodes and free_inodes < total_inodes * 0.01:
-        yield Found(
+        yield RuleMatch(
             f"only {free_inodes} of {total_inodes} inodes are free on the file system of {data.directory}",
             hint(
                 "etcd cannot create files without free inodes. Find out what is using the inodes. To show the inode "
@@ -596,7 +596,7 @@ def room(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "disk.kind",
         "warning, critical",
         "Leader elections are frequent, or data is missing after a reboot.",
@@ -604,12 +604,12 @@ def room(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The file system type of the data directory.",
     )
 )
-def kind_of_disk(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def unsuitable_filesystem(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     disk = node.disk
     data = node.data
-    if disk is not None and data is not None and disk.filesystem in (*_OVER_NETWORK, *_IN_MEMORY):
-        is_volatile = disk.filesystem in _IN_MEMORY
-        yield Found(
+    if disk is not None and data is not None and disk.filesystem in (*_NETWORK_FILESYSTEMS, *_MEMORY_FILESYSTEMS):
+        is_volatile = disk.filesystem in _MEMORY_FILESYSTEMS
+        yield RuleMatch(
             f"{data.directory} is on a file system of type {disk.filesystem}"
             + (", so a reboot deletes its data" if is_volatile else ""),
             hint(
@@ -621,7 +621,7 @@ def kind_of_disk(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.talos_node(
-    Code(
+    FindingCode(
         "node.disk",
         "warning, critical",
         'etcd or a restore reports "no space left on device".',
@@ -630,7 +630,7 @@ def kind_of_disk(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The size and free space of the mounts that hold etcd's data.",
     )
 )
-def talos_room(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def talos_disk_space(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     database_bytes = max(
         (other.status.value.db_size_bytes for other in observation.nodes if other.status.value), default=0
     )
@@ -638,7 +638,7 @@ def talos_room(observation: TalosObservation, node: TalosReport) -> Iterator[Fou
     data_mounts = [mounts[path] for path in ("/var", DATA_DIRECTORY) if path in mounts]
     for mount in data_mounts:
         if mount.available_bytes < mount.size_bytes * 0.05:
-            yield Found(
+            yield RuleMatch(
                 f"{mount.mounted_on} has only {mount.available_bytes >> 20} MiB free",
                 hint(
                     "Free disk space before etcd's writes fail. Delete images and logs. Do not delete etcd's files. "
@@ -647,10 +647,10 @@ def talos_room(observation: TalosObservation, node: TalosReport) -> Iterator[Fou
                 ),
                 evidence={"available_bytes": mount.available_bytes, "size_bytes": mount.size_bytes},
                 about=mount.mounted_on,
-                severity=Severity.CRITICAL if mount.available_bytes < _ROOM_TO_WRITE else Severity.WARNING,
+                severity=Severity.CRITICAL if mount.available_bytes < _MIN_FREE_BYTES else Severity.WARNING,
             )
-    for shortage in shortages(node, source_bytes=database_bytes, is_wiped=bool(node.has_data)):
-        yield Found(
+    for shortage in find_disk_shortages(node, source_bytes=database_bytes, is_wiped=bool(node.has_data)):
+        yield RuleMatch(
             f"{shortage.mounted_on} is too small for a restore: {shortage.needed_bytes >> 20} MiB required, "
             f"{shortage.free_bytes >> 20} MiB available",
             "If another node has enough disk space, the recovery uses that node. Otherwise, enlarge the partition "

@@ -10,10 +10,10 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
 from types import ModuleType
 
-from etcd_dr.domain.findings import Code, Finding, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.findings import Finding, FindingCode, Severity
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
-from etcd_dr.domain.health.doctor import FORMER
+from etcd_dr.domain.health.doctor import LEGACY_CODES
 from etcd_dr.domain.health.findings import (
     availability,
     certificates,
@@ -29,19 +29,19 @@ from etcd_dr.domain.health.findings import (
     store,
     upgrades,
 )
-from etcd_dr.domain.health.findings.on_pods import in_words_of_pods
+from etcd_dr.domain.health.findings.pod_hints import adapt_to_pods
 from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.health.log_causes import CAUSES
 from etcd_dr.domain.health.report import HealthReport, member_rows
-from etcd_dr.domain.health.upgrade_survey import UpgradeSurvey
-from etcd_dr.domain.members.observation import Answer
+from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
+from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.members.quorum import QuorumVerdict
-from etcd_dr.domain.members.urls import place_of
+from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.talos import TalosReport
 from etcd_dr.errors import AccessDenied
 
-_FILES: Mapping[type, Sequence[ModuleType]] = {
-    ClusterRound: (
+_RULE_MODULES: Mapping[type, Sequence[ModuleType]] = {
+    ClusterCheck: (
         availability,
         pods,
         membership,
@@ -81,7 +81,7 @@ _FILES: Mapping[type, Sequence[ModuleType]] = {
 }
 
 
-def _rules_on(subject: type, modules: Sequence[ModuleType]) -> list[Rule]:
+def _find_rules(subject: type, modules: Sequence[ModuleType]) -> list[Rule]:
     """Return the rules in `modules` that apply to `subject`, in definition order."""
     rules: list[Rule] = []
     for module in modules:
@@ -90,55 +90,57 @@ def _rules_on(subject: type, modules: Sequence[ModuleType]) -> list[Rule]:
 
 
 RULES: Mapping[type, Sequence[Rule]] = {
-    **{subject: _rules_on(subject, modules) for subject, modules in _FILES.items()},
-    UpgradeSurvey: upgrades.IN_ORDER,
+    **{subject: _find_rules(subject, modules) for subject, modules in _RULE_MODULES.items()},
+    UpgradeFacts: upgrades.ORDERED_RULES,
 }
-_ON_THE_STORE = _rules_on(ClusterRound, (store,))
+_STORE_RULES = _find_rules(ClusterCheck, (store,))
 
 
-def codes_of(*subjects: type) -> dict[str, Code]:
+def finding_codes(*subjects: type) -> dict[str, FindingCode]:
     """Return the finding codes for the given subject types, keyed by name.
 
     Without arguments, return all codes, including retired codes.
     """
-    codes: dict[str, Code] = {}
+    codes: dict[str, FindingCode] = {}
     for subject in subjects or RULES:
         for rule in RULES[subject]:
             codes |= {code.name: code for code in rule.codes}
     if not subjects:
-        codes |= {code.name: code for code in FORMER}
+        codes |= {code.name: code for code in LEGACY_CODES}
     return codes
 
 
-def evaluate(subject: ClusterRound | HostsObservation | TalosObservation | UpgradeSurvey) -> tuple[Finding, ...]:
+def evaluate(subject: ClusterCheck | HostsObservation | TalosObservation | UpgradeFacts) -> tuple[Finding, ...]:
     """Run the rules that apply to `subject` and return their findings, worst first.
 
     At equal severity, node findings come before health check findings. Upgrade findings are instead returned in the
     order in which they must be fixed. If no members are configured, only the store rules run.
     """
-    has_no_members = isinstance(subject, ClusterRound) and subject.quorum.verdict is QuorumVerdict.NOT_ASKED
-    rules = _ON_THE_STORE if has_no_members else RULES[type(subject)]
-    findings = [finding for rule in rules for finding in rule.findings(subject)]
-    if isinstance(subject, UpgradeSurvey):
+    has_no_members = isinstance(subject, ClusterCheck) and subject.quorum.verdict is QuorumVerdict.NOT_ASKED
+    rules = _STORE_RULES if has_no_members else RULES[type(subject)]
+    findings = [finding for rule in rules for finding in rule.evaluate(subject)]
+    if isinstance(subject, UpgradeFacts):
         return tuple(findings)
-    if isinstance(subject, ClusterRound) and subject.pods.value is not None:
-        findings = list(in_words_of_pods(findings, subject.pods.value))
+    if isinstance(subject, ClusterCheck) and subject.pods.value is not None:
+        findings = list(adapt_to_pods(findings, subject.pods.value))
     elif isinstance(subject, HostsObservation) and subject.pods is not None:
-        findings = list(in_words_of_pods([*findings, *subject.health], subject.pods, subject.nodes))
+        findings = list(adapt_to_pods([*findings, *subject.health], subject.pods, subject.nodes))
     elif isinstance(subject, HostsObservation):
-        findings += (reachability.with_places_of_pages(subject, finding) for finding in subject.health)
+        findings += (reachability.with_metrics_urls(subject, finding) for finding in subject.health)
     elif isinstance(subject, TalosObservation):
-        findings += said_once(subject, findings)
+        findings += drop_superseded(subject, findings)
     return tuple(sorted(findings, key=lambda finding: -finding.severity.rank))
 
 
-def wants_second_look(findings: Iterable[Finding]) -> bool:
+def should_recheck(findings: Iterable[Finding]) -> bool:
     """Return whether any actionable finding may be transient, so that the check is worth repeating in a few seconds."""
-    codes = codes_of(ClusterRound)
-    return any(codes[finding.code].may_pass and finding.severity.rank > Severity.INFO.rank for finding in findings)
+    codes = finding_codes(ClusterCheck)
+    return any(
+        codes[finding.code].may_be_transient and finding.severity.rank > Severity.INFO.rank for finding in findings
+    )
 
 
-def report_on(check: ClusterRound, *, cluster: str) -> HealthReport:
+def build_health_report(check: ClusterCheck, *, cluster: str) -> HealthReport:
     """Evaluate a health check and return its report."""
     observation = check.observation
     return HealthReport(
@@ -150,16 +152,16 @@ def report_on(check: ClusterRound, *, cluster: str) -> HealthReport:
         members=member_rows(observation, check.view),
         findings=evaluate(check),
         certificates=certificates.all_certificates(observation, check.view),
-        defragmented=check.snapshots.defragmented if check.snapshots is not None else (),
+        defragmented=check.snapshots.defragmentations if check.snapshots is not None else (),
     )
 
 
-_WHY_SILENT = {"talos.unreachable", "talos.tls", "talos.role"} | {
-    code.name for rule in _rules_on(TalosObservation, (services,)) for code in rule.codes
+_UNREACHABLE_CAUSES = {"talos.unreachable", "talos.tls", "talos.role"} | {
+    code.name for rule in _find_rules(TalosObservation, (services,)) for code in rule.codes
 }
-_SAID_BETTER: Mapping[str, Collection[str]] = {
-    "member.unreachable": _WHY_SILENT | {"etcd.ghost"},
-    "endpoint.unreachable": _WHY_SILENT,
+_SUPERSEDED_BY: Mapping[str, Collection[str]] = {
+    "member.unreachable": _UNREACHABLE_CAUSES | {"etcd.ghost"},
+    "endpoint.unreachable": _UNREACHABLE_CAUSES,
     "access.local_fault": ("talos.tls",),
     "access.denied": ("talos.role",),
     "quorum.lost": ("etcd.not_bootstrapped",),
@@ -177,7 +179,9 @@ _SAID_BETTER: Mapping[str, Collection[str]] = {
 """Maps health check codes to the `doctor` codes that describe the same problem in more detail."""
 
 
-def with_round(observation: TalosObservation, check: ClusterRound, findings: tuple[Finding, ...]) -> TalosObservation:
+def with_health_check(
+    observation: TalosObservation, check: ClusterCheck, findings: tuple[Finding, ...]
+) -> TalosObservation:
     """Return a copy of the Talos observation that includes the responses and findings of a health check.
 
     This avoids querying etcd a second time during the node inspection.
@@ -192,7 +196,7 @@ def with_round(observation: TalosObservation, check: ClusterRound, findings: tup
         return replace(
             node,
             status=endpoint.status if endpoint.status_again.value is None else endpoint.status_again,
-            members=Answer(
+            members=ProbeResult(
                 member_list.value.members if member_list.value else None, member_list.failure, member_list.seconds
             ),
             quorum_read=endpoint.quorum_read,
@@ -208,35 +212,35 @@ def with_round(observation: TalosObservation, check: ClusterRound, findings: tup
     )
 
 
-def said_once(observation: TalosObservation, node_findings: Sequence[Finding]) -> Iterable[Finding]:
+def drop_superseded(observation: TalosObservation, node_findings: Sequence[Finding]) -> Iterable[Finding]:
     """Yield the health check findings that are not superseded by one of `node_findings`."""
     for finding in observation.health:
-        superseding_codes = _SAID_BETTER.get(finding.code, ())
-        matching_members = {None, _node_of(observation, finding)}
+        superseding_codes = _SUPERSEDED_BY.get(finding.code, ())
+        matching_members = {None, _node_for_finding(observation, finding)}
         is_superseded = any(
             other.code in superseding_codes and (finding.member is None or other.member in matching_members)
             for other in node_findings
         )
         # If no node responds, the node findings already explain why the quorum status is unknown.
-        if not is_superseded and (observation.answering or finding.code != "quorum.unknown"):
+        if not is_superseded and (observation.reachable or finding.code != "quorum.unknown"):
             yield finding
 
 
-def _node_of(observation: TalosObservation, finding: Finding) -> str:
+def _node_for_finding(observation: TalosObservation, finding: Finding) -> str:
     """Return the address of the node that the finding refers to, or an empty string if no node matches."""
     member = next((candidate for candidate in observation.membership if candidate.label == finding.member), None)
     node = observation.node_of(member) if member is not None else None
     if node is None:
-        host = place_of(str(finding.evidence.get("endpoint") or finding.member))[0]
+        host = url_host_port(str(finding.evidence.get("endpoint") or finding.member))[0]
         node = next((candidate for candidate in observation.nodes if candidate.host == host), None)
     return node.address if node is not None else ""
 
 
-_ENDS_IT = {cause.name for cause in CAUSES if cause.severity == "critical" or cause.for_recovery}
+_FATAL_LOG_CAUSES = {cause.name for cause in CAUSES if cause.severity == "critical" or cause.recovery_impact}
 """The log causes that can make a member unreachable. This excludes warnings about slow disks and clock skew."""
 
 
-def silent_members(report: HealthReport) -> Mapping[str, Finding]:
+def unreachable_members(report: HealthReport) -> Mapping[str, Finding]:
     """Return the findings for unreachable members whose logs may show the cause, keyed by endpoint."""
     return {
         str(finding.evidence["endpoint"]): finding
@@ -248,24 +252,24 @@ def silent_members(report: HealthReport) -> Mapping[str, Finding]:
     }
 
 
-def with_reasons(report: HealthReport, observation: HostsObservation | TalosObservation) -> HealthReport:
+def with_log_causes(report: HealthReport, observation: HostsObservation | TalosObservation) -> HealthReport:
     """Return a copy of the report in which each unreachable member's finding includes the first cause from its log.
 
     The cause extends the existing finding, which keeps its code, instead of being reported as a second problem.
     """
     causes: dict[str | None, Finding] = {}
     for finding in evaluate(observation):
-        if finding.code in _ENDS_IT:
+        if finding.code in _FATAL_LOG_CAUSES:
             causes.setdefault(finding.member, finding)
     explained = {
-        unreachable.identity: _explained(unreachable, cause)
-        for endpoint, unreachable in silent_members(report).items()
-        if (cause := causes.get(_node_behind(endpoint, unreachable, observation))) is not None
+        unreachable.identity: _with_cause(unreachable, cause)
+        for endpoint, unreachable in unreachable_members(report).items()
+        if (cause := causes.get(_node_for_endpoint(endpoint, unreachable, observation))) is not None
     }
     return replace(report, findings=tuple(explained.get(finding.identity, finding) for finding in report.findings))
 
 
-def _explained(unreachable: Finding, cause: Finding) -> Finding:
+def _with_cause(unreachable: Finding, cause: Finding) -> Finding:
     return replace(
         unreachable,
         summary=f"{unreachable.summary}; {cause.summary}",
@@ -274,14 +278,16 @@ def _explained(unreachable: Finding, cause: Finding) -> Finding:
     )
 
 
-def _node_behind(endpoint: str, unreachable: Finding, observation: HostsObservation | TalosObservation) -> str | None:
-    address = place_of(endpoint if "://" in endpoint else f"//{endpoint}")
+def _node_for_endpoint(
+    endpoint: str, unreachable: Finding, observation: HostsObservation | TalosObservation
+) -> str | None:
+    address = url_host_port(endpoint if "://" in endpoint else f"//{endpoint}")
     if isinstance(observation, TalosObservation):
         return next((node.address for node in observation.control_planes if node.host == address[0]), None)
     for node in observation.nodes:
         if node.etcd is None:
             continue
         urls = [*node.etcd.urls("advertise-client-urls"), *node.etcd.urls("listen-client-urls")]
-        if address in map(place_of, urls) or node.etcd.member_name == unreachable.member:
+        if address in map(url_host_port, urls) or node.etcd.member_name == unreachable.member:
             return node.name
     return None

@@ -23,26 +23,26 @@ from functools import partial
 from itertools import takewhile
 from typing import Any
 
-from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.findings import FindingCode, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import Found, listing
-from etcd_dr.domain.health.findings.services import LONGEST_LINE, found_in_log
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
+from etcd_dr.domain.health.findings.services import MAX_LINE_LENGTH, describe_log_cause
 from etcd_dr.domain.health.log_causes import LogCause
 from etcd_dr.domain.health.log_times import lines_since
-from etcd_dr.domain.members.observation import by_clock
-from etcd_dr.domain.members.urls import place_of
+from etcd_dr.domain.members.observation import to_remote_time
+from etcd_dr.domain.members.urls import url_host_port
 from etcd_dr.domain.nodes.platforms import RESTART_KUBELET, talosctl
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import TalosReport, items, mapping
-from etcd_dr.domain.text import count, for_count, host_and_port, one_line
+from etcd_dr.domain.nodes.talos import TalosReport, items_or_empty, mapping_or_empty
+from etcd_dr.domain.text import collapse_whitespace, format_count, join_host_port, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
-_PODS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
+_CONTROL_PLANE_PODS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "apiserver.down",
         "warning",
         "kubectl reports `connection refused`.",
@@ -50,12 +50,12 @@ _PODS = ("kube-apiserver", "kube-controller-manager", "kube-scheduler")
         "The kube-apiserver process and container.",
     )
 )
-def api_server_down(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def api_server_down(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     container = node.container("kube-apiserver")
-    is_down = node.apiserver_runs is False or (container is not None and not container.is_running)
+    is_down = node.is_apiserver_running is False or (container is not None and not container.is_running)
     if is_down and any(manifest.pod == "kube-apiserver" for manifest in node.manifests.value or ()):
         logs = "/var/log/pods/kube-system_kube-apiserver-*/*/*.log"
-        yield Found(
+        yield RuleMatch(
             "kube-apiserver is not running",
             hint(
                 "kube-apiserver cannot run without etcd, so fix any etcd problem first. Then check the container "
@@ -68,7 +68,7 @@ def api_server_down(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "apiserver.etcd_servers",
         "critical, warning",
         "kube-apiserver cannot connect to etcd, although etcd is healthy.",
@@ -76,33 +76,33 @@ def api_server_down(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The --etcd-servers flag, compared with the members' client URLs.",
     )
 )
-def etcd_servers(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    if node.why_unknown:
+def etcd_servers(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
+    if node.unknown_reason:
         return  # The node's etcd settings are unknown, so 127.0.0.1 may be correct.
     manifest = next((manifest for manifest in node.manifests.value or () if manifest.pod == "kube-apiserver"), None)
     flag_value = manifest.settings.get("etcd-servers", "") if manifest is not None else ""
-    local_ports = {port for _, port in _places(node.etcd.urls("listen-client-urls") if node.etcd else ())}
+    local_ports = {port for _, port in _parse_addresses(node.etcd.urls("listen-client-urls") if node.etcd else ())}
     valid_addresses: set[tuple[str, int]] = set()
     for other in observation.nodes:
         if other.etcd is not None:
-            valid_addresses |= _places(other.etcd.urls("advertise-client-urls"))
-    valid_addresses |= _places(url for member in observation.members for url in member.client_urls)
+            valid_addresses |= _parse_addresses(other.etcd.urls("advertise-client-urls"))
+    valid_addresses |= _parse_addresses(url for member in observation.members for url in member.client_urls)
     if not (local_ports or valid_addresses):
         return
-    configured = _places(url.strip() for url in flag_value.split(","))
+    configured = _parse_addresses(url.strip() for url in flag_value.split(","))
     valid_addresses |= {(host, port) for host in ("127.0.0.1", "localhost", "::1") for port in local_ports}
     invalid = configured - valid_addresses
     if invalid:
         path = f"{node.manifests_dir}/kube-apiserver.yaml"
-        yield Found(
+        yield RuleMatch(
             (
-                for_count(
+                singular_or_plural(
                     len(invalid),
                     "kube-apiserver's --etcd-servers includes an endpoint that does not belong to this etcd cluster: ",
                     "kube-apiserver's --etcd-servers includes endpoints that do not belong to this etcd cluster: ",
                 )
             )
-            + listing(host_and_port(host, port) for host, port in sorted(invalid)),
+            + comma_separated(join_host_port(host, port) for host, port in sorted(invalid)),
             hint(
                 f"Correct --etcd-servers in {path} on this node. To show the current value, run:",
                 ShellCommand(node.command(f"grep etcd-servers {path}")),
@@ -112,12 +112,12 @@ def etcd_servers(observation: HostsObservation, node: NodeReport) -> Iterator[Fo
         )
 
 
-def _places(urls: Iterable[str]) -> set[tuple[str, int]]:
-    return {(host, port) for host, port in map(place_of, urls) if port is not None}
+def _parse_addresses(urls: Iterable[str]) -> set[tuple[str, int]]:
+    return {(host, port) for host, port in map(url_host_port, urls) if port is not None}
 
 
 @rule.talos_node(
-    Code(
+    FindingCode(
         "kubernetes.static_pods",
         "warning, info",
         "etcd is healthy, but no API server is running.",
@@ -125,14 +125,14 @@ def _places(urls: Iterable[str]) -> set[tuple[str, int]]:
         "prerequisites.",
         "The Talos StaticPods resource.",
     ),
-    Code(
+    FindingCode(
         "kubernetes.pod_not_ready",
         "warning",
         "A control plane pod keeps restarting.",
         "Check the pod's containers and their logs.",
         "The Talos StaticPodStatuses resource.",
     ),
-    Code(
+    FindingCode(
         "kubernetes.api_server",
         "warning",
         'kubectl reports `an error on the server ("") has prevented the request from succeeding`.',
@@ -141,18 +141,20 @@ def _places(urls: Iterable[str]) -> set[tuple[str, int]]:
         "Port 6443 on each node.",
     ),
 )
-def talos_pods(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def talos_pods(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     service = node.service("etcd")
     if service is None or not service.is_healthy:
         return  # Talos creates the static pods only after etcd is healthy.
     pods = node.static_pods.value
     containers = talosctl(node.host, "containers", "-k")
-    missing = [pod for pod in _PODS if pods is not None and all(pod not in resource.id for resource in pods)]
+    missing = [
+        pod for pod in _CONTROL_PLANE_PODS if pods is not None and all(pod not in resource.id for resource in pods)
+    ]
     if missing:
         # The controller manager and the scheduler can each be disabled in the machine configuration.
-        may_be_disabled = _PODS[0] not in missing
-        yield Found(
-            f"etcd is healthy, but there is no static pod for {listing(missing)}",
+        may_be_disabled = _CONTROL_PLANE_PODS[0] not in missing
+        yield RuleMatch(
+            f"etcd is healthy, but there is no static pod for {comma_separated(missing)}",
             hint(
                 "This is expected if the component is disabled in machine.controlPlane." if may_be_disabled else None,
                 "Check the controller log to find out why Talos has not created the pod:",
@@ -163,8 +165,8 @@ def talos_pods(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         )
     not_ready = [row.id for row in node.pod_statuses.value or () if not _is_ready(row.spec)]
     if not_ready:
-        yield Found(
-            f"{for_count(len(not_ready), 'a static pod is', 'static pods are')} not ready: {listing(not_ready)}",
+        yield RuleMatch(
+            f"{singular_or_plural(len(not_ready), 'a static pod is', 'static pods are')} not ready: {comma_separated(not_ready)}",
             hint(
                 "Find the ID of the container that exited:",
                 ShellCommand(containers),
@@ -174,7 +176,7 @@ def talos_pods(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
             code="kubernetes.pod_not_ready",
         )
     if node.kubernetes_authority.failure is not None:
-        yield Found(
+        yield RuleMatch(
             f"the API server (port 6443) {node.kubernetes_authority.failure.what_it_does}: "
             f"{node.kubernetes_authority.failure.message}",
             hint(
@@ -189,14 +191,14 @@ def talos_pods(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
 def _is_ready(spec: object) -> bool:
     ready = [
         condition
-        for condition in map(mapping, items(mapping(spec).get("conditions")))
+        for condition in map(mapping_or_empty, items_or_empty(mapping_or_empty(spec).get("conditions")))
         if condition.get("type") == "Ready"
     ]
     return not ready or str(ready[0].get("status")) == "True"
 
 
 @rule.talos_node(
-    Code(
+    FindingCode(
         "kubernetes.foreign_authority",
         "critical",
         "Some requests fail with x509 errors, while others succeed.",
@@ -204,18 +206,18 @@ def _is_ready(spec: object) -> bool:
         "The issuer of each API server's certificate.",
     )
 )
-def foreign_authority(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def foreign_authority(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     signers = Counter(
         other.kubernetes_authority.value for other in observation.control_planes if other.kubernetes_authority.value
     )
     if len(signers) > 1 and node.kubernetes_authority.value == signers.most_common()[-1][0]:
-        yield Found(
+        yield RuleMatch(
             "this node's API server certificate is not signed by the CA that the other nodes use",
             hint(
                 "The node belongs to another cluster, or was reused without being wiped. Compare the issuer with "
                 "the other nodes:",
                 ShellCommand(
-                    f"openssl s_client -connect {host_and_port(node.host, 6443)} </dev/null | openssl x509 -noout "
+                    f"openssl s_client -connect {join_host_port(node.host, 6443)} </dev/null | openssl x509 -noout "
                     "-issuer -dates"
                 ),
             ),
@@ -223,7 +225,7 @@ def foreign_authority(observation: TalosObservation, node: TalosReport) -> Itera
 
 
 @rule.talos_node(
-    Code(
+    FindingCode(
         "node.trustd",
         "warning",
         "The Talos API fails to start on worker nodes.",
@@ -231,16 +233,16 @@ def foreign_authority(observation: TalosObservation, node: TalosReport) -> Itera
         "Port 50001 on the control plane nodes.",
     )
 )
-def trustd(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
-    if node.trustd.value is False and node.answers:
-        yield Found(
+def trustd(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
+    if node.trustd.value is False and node.is_reachable:
+        yield RuleMatch(
             "trustd (port 50001) is not responding, so workers cannot get Talos API certificates from this node",
             hint("Check the trustd service:", ShellCommand(talosctl(node.host, "service", "trustd"))),
         )
 
 
 @rule.talos_node(
-    Code(
+    FindingCode(
         "kubernetes.manifests",
         "info",
         "The CNI plugin, kube-proxy or CoreDNS is missing.",
@@ -248,10 +250,10 @@ def trustd(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "The Talos ManifestStatuses resource.",
     )
 )
-def bootstrap_manifests(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
-    specs = [mapping(row.spec) for row in node.manifests.value or ()]
-    if observation.has_quorum and any(spec and not items(spec.get("manifestsApplied")) for spec in specs):
-        yield Found(
+def bootstrap_manifests(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
+    specs = [mapping_or_empty(row.spec) for row in node.manifests.value or ()]
+    if observation.has_quorum and any(spec and not items_or_empty(spec.get("manifestsApplied")) for spec in specs):
+        yield RuleMatch(
             "Talos has not applied its bootstrap manifests",
             hint(
                 "Talos retries automatically when the cluster endpoint is reachable. Check the controller log:",
@@ -260,20 +262,20 @@ def bootstrap_manifests(observation: TalosObservation, node: TalosReport) -> Ite
         )
 
 
-_Cause = partial(
+_controller_cause = partial(
     LogCause,
     checked="The last few minutes of the controller-runtime and kubelet logs.",
     # client-go reflectors back off for up to a minute, and the connection attempt takes additional time.
     repeated_within=timedelta(minutes=2),
 )
 # With --mode=no-reboot, Talos rejects a change that needs a reboot instead of rebooting a control plane node.
-EDIT = "talosctl -e {node} -n {node} edit machineconfig --mode=no-reboot"
-REGISTERS_AGAIN = "If the Node object was deleted by mistake, restart the kubelet to register the node again:"
+_EDIT_CONFIG_COMMAND = "talosctl -e {node} -n {node} edit machineconfig --mode=no-reboot"
+_REREGISTER_HINT = "If the Node object was deleted by mistake, restart the kubelet to register the node again:"
 
 # In `next_step`, {node} is replaced by the node's address. Each hint lists the checks first and the fix last.
 CONTROLLER_CAUSES: tuple[LogCause, ...] = (
     # internal/app/machined/pkg/controllers/k8s/nodeip.go. Every node logs this during boot until it has an address.
-    _Cause(
+    _controller_cause(
         "kubelet.no_address",
         "critical",
         "Talos logs `no suitable node IP found`, and the kubelet service stays in the Initialized state.",
@@ -288,11 +290,11 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
             ShellCommand("talosctl -e {node} -n {node} get addresses"),
             "Then add one of the node's subnets to machine.kubelet.nodeIP.validSubnets (or to the KubeNodeConfig "
             "document):",
-            ShellCommand(EDIT),
+            ShellCommand(_EDIT_CONFIG_COMMAND),
         ),
     ),
     # pkg/kubelet/kubelet_node_status.go; crypto/x509, CertPool.findPotentialParents
-    _Cause(
+    _controller_cause(
         "kubernetes.foreign_endpoint",
         "critical",
         'The node logs `x509: … candidate authority certificate "kubernetes"`.',
@@ -312,10 +314,10 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
             "first verify that the other members have quorum:",
             ShellCommand("etcd-dr members"),
         ),
-        while_running=True,
+        applies_while_running=True,
     ),
     # k8s.EndpointController, watchEndpoints
-    _Cause(
+    _controller_cause(
         "kubernetes.endpoint_silent",
         "warning",
         "Talos repeatedly logs `kubernetes endpoint watch error`.",
@@ -328,13 +330,13 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
             "node. The endpoint must forward to port 6443 on every control plane node. To list the endpoints, run:",
             ShellCommand("talosctl -e {node} -n {node} get endpoints"),
             "If the address is wrong, correct cluster.controlPlane.endpoint on every node:",
-            ShellCommand(EDIT),
+            ShellCommand(_EDIT_CONFIG_COMMAND),
         ),
-        while_running=True,
-        at_least=3,
+        applies_while_running=True,
+        min_matches=3,
     ),
     # pkg/kubelet/kubelet_node_status.go, tryRegisterWithAPIServer; k8s.NodeStatusController and others
-    _Cause(
+    _controller_cause(
         "kubelet.not_registered",
         "warning",
         'The node logs `nodes "…" not found`.',
@@ -346,15 +348,15 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
             "approved. Check the nodes and the requests:",
             ShellCommand("kubectl get nodes"),
             ShellCommand("kubectl get csr"),
-            REGISTERS_AGAIN,
+            _REREGISTER_HINT,
             RESTART_KUBELET,
         ),
-        while_running=True,
-        at_least=3,
-        ends=r"Successfully registered node|Node was previously registered",
+        applies_while_running=True,
+        min_matches=3,
+        resolved_pattern=r"Successfully registered node|Node was previously registered",
     ),
     # pkg/kubelet/config/file.go
-    _Cause(
+    _controller_cause(
         "kubelet.manifest",
         "warning",
         "A static pod does not start.",
@@ -366,12 +368,12 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
             ShellCommand("talosctl -e {node} -n {node} logs kubelet --tail 50"),
             "Correct or remove the configuration that created the file. On Talos versions earlier than 1.3, check "
             "machine.pods:",
-            ShellCommand(EDIT),
+            ShellCommand(_EDIT_CONFIG_COMMAND),
         ),
-        while_running=True,
+        applies_while_running=True,
     ),
     # internal/app/machined/pkg/controllers/cluster/discovery_service.go
-    _Cause(
+    _controller_cause(
         "node.discovery",
         "info",
         "Talos logs `hello failed` because the discovery service is unreachable.",
@@ -385,26 +387,26 @@ CONTROLLER_CAUSES: tuple[LogCause, ...] = (
             "service if you use KubeSpan, which needs it to find other nodes. To list the discovered nodes, run:",
             ShellCommand("talosctl -e {node} -n {node} get members"),
         ),
-        while_running=True,
-        at_least=2,
+        applies_while_running=True,
+        min_matches=2,
     ),
 )
 
 
-_COMES_UP = timedelta(minutes=3)
-_RECENT = timedelta(minutes=2)
-_UNKNOWN = next(cause for cause in CONTROLLER_CAUSES if cause.name == "kubelet.not_registered")
-_EVER = datetime.min.replace(tzinfo=UTC)
+_STARTUP_GRACE_PERIOD = timedelta(minutes=3)
+_RECENT_LOG_WINDOW = timedelta(minutes=2)
+_NOT_REGISTERED = next(cause for cause in CONTROLLER_CAUSES if cause.name == "kubelet.not_registered")
+_EARLIEST_TIME = datetime.min.replace(tzinfo=UTC)
 _NO_NETWORK = ("cni plugin not initialized", "NetworkPluginNotReady")
 _NO_SERVING_CERTIFICATE = ("remote error: tls: internal error", "no serving certificate available for the kubelet")
 # pkg/kubelet/config/http.go and common.go, tryDecodePodList
-_REFUSED = re.compile(r"Failed to read pods from URL.*(invalid pod|couldn't parse|static pods may not)")
-_SERVING = "kubernetes.io/kubelet-serving"
-_CLIENT = "kubernetes.io/kube-apiserver-client-kubelet"
+_PODS_REJECTED = re.compile(r"Failed to read pods from URL.*(invalid pod|couldn't parse|static pods may not)")
+_SERVING_SIGNER = "kubernetes.io/kubelet-serving"
+_CLIENT_SIGNER = "kubernetes.io/kube-apiserver-client-kubelet"
 
 
 @rule.talos_machine(
-    Code(
+    FindingCode(
         "kubelet.down",
         "warning",
         "Nodes are NotReady.",
@@ -412,11 +414,11 @@ _CLIENT = "kubernetes.io/kube-apiserver-client-kubelet"
         "The state of the kubelet service.",
     )
 )
-def down(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def kubelet_down(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     service = node.service("kubelet")
     if service is not None and (service.state in ("Failed", "Waiting") or service.is_healthy is False):
-        newest = service.newest.message if service.newest else ""
-        yield Found(
+        newest = service.latest_event.message if service.latest_event else ""
+        yield RuleMatch(
             f"the kubelet is unhealthy: {service.last_message or newest or service.state}",
             hint(
                 "Check what the service is waiting for, or why it exited:",
@@ -428,60 +430,64 @@ def down(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
 
 
 @rule.talos_machine(*CONTROLLER_CAUSES)
-def causes(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
-    is_starting = _comes_up(observation, node)
+def controller_log_causes(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
+    is_starting = _is_starting(observation, node)
     has_api = any(other.kubernetes_authority.is_known for other in observation.control_planes)
     for cause in CONTROLLER_CAUSES:
-        is_irrelevant = is_starting if cause.while_running else not _never_started(node)
+        is_irrelevant = is_starting if cause.applies_while_running else not _kubelet_never_started(node)
         if is_irrelevant or (cause.name == "kubernetes.endpoint_silent" and not has_api):
             continue
-        if lines := _complaints(cause, observation, node):
-            yield found_in_log(cause, lines, cause.next_step.format(node=node.host), summary=cause.summary)
+        if lines := _active_log_lines(cause, observation, node):
+            yield describe_log_cause(cause, lines, cause.next_step.format(node=node.host), summary=cause.summary)
 
 
-def _complaints(cause: LogCause, observation: TalosObservation, node: TalosReport) -> Sequence[str]:
+def _active_log_lines(cause: LogCause, observation: TalosObservation, node: TalosReport) -> Sequence[str]:
     """Return the log lines that show that `cause` is still present.
 
     The controller log and the kubelet log are evaluated separately, because a problem that is resolved in one log may
     continue in the other.
     """
-    read_at = _its_time(observation, node)
-    since = (_running_since(node) if cause.while_running else None) or _EVER
+    read_at = _node_time(observation, node)
+    since = (_kubelet_started_at(node) if cause.applies_while_running else None) or _EARLIEST_TIME
     kubernetes = observation.kubernetes.value
     registered_nodes = kubernetes.nodes if kubernetes is not None else ()
     quoted_names = [f'"{registered.name}"' for registered in registered_nodes]
 
     lines: list[str] = []
     for log in _logs(node):
-        lines += cause.counting(lines_since(log, since, read_at=read_at), read_at=read_at, runs=True)
-    if cause is _UNKNOWN:
+        lines += cause.relevant_lines(lines_since(log, since, read_at=read_at), read_at=read_at, is_running=True)
+    if cause is _NOT_REGISTERED:
         lines = [line for line in lines if not any(name in line.replace("\\", "") for name in quoted_names)]
-    return cause.lines_of(lines)
+    return cause.matching_lines(lines)
 
 
-def _lately(observation: TalosObservation, node: TalosReport, phrases: Sequence[str]) -> str:
+def _find_recent_phrase(observation: TalosObservation, node: TalosReport, phrases: Sequence[str]) -> str:
     """Return the first of `phrases` to appear in the node's recent logs, or an empty string.
 
     Lines from before the kubelet started are ignored.
     """
-    log = _log(observation, node, max(_its_time(observation, node) - _RECENT, _running_since(node) or _EVER))
+    log = _log_lines_since(
+        observation,
+        node,
+        max(_node_time(observation, node) - _RECENT_LOG_WINDOW, _kubelet_started_at(node) or _EARLIEST_TIME),
+    )
     return next((phrase for line in log for phrase in phrases if phrase in line), "")
 
 
-def _log(observation: TalosObservation, node: TalosReport, since: datetime) -> Sequence[str]:
-    return [line for log in _logs(node) for line in lines_since(log, since, read_at=_its_time(observation, node))]
+def _log_lines_since(observation: TalosObservation, node: TalosReport, since: datetime) -> Sequence[str]:
+    return [line for log in _logs(node) for line in lines_since(log, since, read_at=_node_time(observation, node))]
 
 
 def _logs(node: TalosReport) -> tuple[Sequence[str], ...]:
     return (node.controllers_log.value or "").splitlines(), (node.kubelet_log.value or "").splitlines()
 
 
-def _its_time(observation: TalosObservation, node: TalosReport) -> datetime:
+def _node_time(observation: TalosObservation, node: TalosReport) -> datetime:
     """Return the time of the observation according to the node's clock, for comparison with log timestamps."""
-    return by_clock(node.clock.value, observation.taken_at)
+    return to_remote_time(node.clock.value, observation.taken_at)
 
 
-def _running_since(node: TalosReport) -> datetime | None:
+def _kubelet_started_at(node: TalosReport) -> datetime | None:
     """Return when the kubelet started, or None if it is not running.
 
     Health changes also create Running events, so this uses the earliest of the latest consecutive Running events.
@@ -490,25 +496,25 @@ def _running_since(node: TalosReport) -> datetime | None:
     if kubelet is None or kubelet.state != "Running":
         return None
     started = [event.at for event in takewhile(lambda event: event.state == "Running", reversed(kubelet.events))]
-    return (started[-1] if started else None) or _EVER
+    return (started[-1] if started else None) or _EARLIEST_TIME
 
 
-def _never_started(node: TalosReport) -> bool:
+def _kubelet_never_started(node: TalosReport) -> bool:
     """Return whether Talos has not yet tried to start the kubelet. Talos waits until the kubelet spec exists."""
     kubelet = node.service("kubelet")
     return node.services.is_known and (kubelet is None or kubelet.state == "Initialized")
 
 
-def _comes_up(observation: TalosObservation, node: TalosReport) -> bool:
+def _is_starting(observation: TalosObservation, node: TalosReport) -> bool:
     """Return whether the kubelet service entered its current state within the startup grace period."""
     service = node.service("kubelet")
-    newest = service.newest.at if service is not None and service.newest is not None else None
-    started_at = _running_since(node) or newest
-    return started_at is not None and _its_time(observation, node) - started_at < _COMES_UP
+    newest = service.latest_event.at if service is not None and service.latest_event is not None else None
+    started_at = _kubelet_started_at(node) or newest
+    return started_at is not None and _node_time(observation, node) - started_at < _STARTUP_GRACE_PERIOD
 
 
 @rule.talos_node(
-    Code(
+    FindingCode(
         "kubelet.pods_refused",
         "critical",
         "kube-apiserver is missing on a node after a reboot or a kubelet restart.",
@@ -517,7 +523,7 @@ def _comes_up(observation: TalosObservation, node: TalosReport) -> bool:
         "The StaticPods and StaticPodStatuses resources, and errors in the kubelet log.",
     )
 )
-def refused_pods(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def rejected_pods(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     """Report a kubelet that rejected all static pods because one pod is invalid.
 
     Talos 1.3 and later serve all static pods as a single list (k8s.StaticPodServerController). The kubelet logs the
@@ -527,23 +533,27 @@ def refused_pods(observation: TalosObservation, node: TalosReport) -> Iterator[F
     running = node.pod_statuses.value
     if defined is None or running is None or len(running) >= len(defined):
         return
-    if rejections := [line for line in _log(observation, node, _running_since(node) or _EVER) if _REFUSED.search(line)]:
-        yield Found(
+    if rejections := [
+        line
+        for line in _log_lines_since(observation, node, _kubelet_started_at(node) or _EARLIEST_TIME)
+        if _PODS_REJECTED.search(line)
+    ]:
+        yield RuleMatch(
             f"the kubelet rejected all static pod definitions because one is invalid ({len(running)} of "
-            f"{count(len(defined), 'pod')} running)",
+            f"{format_count(len(defined), 'pod')} running)",
             hint(
                 "Do not reboot this node or restart its kubelet until the pod is fixed. After a restart, none of "
                 "the static pods would start, including kube-apiserver.",
                 "The log line shows the error. Correct or remove the invalid pod in machine.pods (or in its "
                 "KubeStaticPodConfig document):",
-                ShellCommand(EDIT.format(node=node.host)),
+                ShellCommand(_EDIT_CONFIG_COMMAND.format(node=node.host)),
             ),
-            evidence={"line": one_line(rejections[-1])[:LONGEST_LINE]},
+            evidence={"line": collapse_whitespace(rejections[-1])[:MAX_LINE_LENGTH]},
         )
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "kubernetes.node_not_ready",
         "warning, info",
         "`kubectl get nodes` shows NotReady, and pods stay Pending.",
@@ -551,19 +561,19 @@ def refused_pods(observation: TalosObservation, node: TalosReport) -> Iterator[F
         "The Node objects in the API server. If the API server is unavailable, each node's own status and kubelet log.",
     )
 )
-def not_ready(observation: TalosObservation) -> Iterator[Found]:
+def node_not_ready(observation: TalosObservation) -> Iterator[RuleMatch]:
     kubernetes = observation.kubernetes.value
     if kubernetes is not None:
         unready = [(node.name, node.reason, node.since) for node in kubernetes.nodes if not node.is_ready]
     else:
         unready = [
-            (node.address, _reason(observation, node), None)
+            (node.address, _not_ready_reason(observation, node), None)
             for node in observation.nodes
-            if any(mapping(row.spec).get("nodeReady") is False for row in node.node_statuses.value or ())
+            if any(mapping_or_empty(row.spec).get("nodeReady") is False for row in node.node_statuses.value or ())
         ]
     for name, reason, since in unready:
-        is_new = _is_young(observation, since) or any(
-            node.address == name and _comes_up(observation, node) for node in observation.nodes
+        is_new = _is_within_grace_period(observation, since) or any(
+            node.address == name and _is_starting(observation, node) for node in observation.nodes
         )
         next_step = hint(
             "Check the conditions that the kubelet reports:",
@@ -577,7 +587,7 @@ def not_ready(observation: TalosObservation) -> Iterator[Found]:
                 ShellCommand("kubectl get pods -A -o wide"),
             )
         address = _address_of(observation, name)
-        yield Found(
+        yield RuleMatch(
             f"the Kubernetes node{f' {name}' if name != address else ''} is not ready"
             + (f": {reason}" if reason else ""),
             hint("A node that has just started needs a minute or two to become ready." if is_new else None, next_step),
@@ -586,13 +596,13 @@ def not_ready(observation: TalosObservation) -> Iterator[Found]:
         )
 
 
-def _reason(observation: TalosObservation, node: TalosReport) -> str:
-    message = _lately(observation, node, _NO_NETWORK)
+def _not_ready_reason(observation: TalosObservation, node: TalosReport) -> str:
+    message = _find_recent_phrase(observation, node, _NO_NETWORK)
     return f"the kubelet reports {message!r}" if message else ""
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "kubernetes.node_missing",
         "warning",
         'The node logs `nodes "…" not found`.',
@@ -601,52 +611,52 @@ def _reason(observation: TalosObservation, node: TalosReport) -> str:
         "The Node objects in the API server, compared with the Talos member list.",
     )
 )
-def missing(observation: TalosObservation) -> Iterator[Found]:
+def node_missing(observation: TalosObservation) -> Iterator[RuleMatch]:
     """Report Talos machines that have no Kubernetes node, unless `kubelet.not_registered` already covers them."""
     kubernetes = observation.kubernetes.value
-    machines = _machines(observation)
+    machines = _machine_specs(observation)
     if kubernetes is None or len(kubernetes.nodes) >= len(machines):
         return
     registered = {node.name.partition(".")[0] for node in kubernetes.nodes}
     already_reported = {
         node.address
         for node in observation.nodes
-        if not _comes_up(observation, node) and _complaints(_UNKNOWN, observation, node)
+        if not _is_starting(observation, node) and _active_log_lines(_NOT_REGISTERED, observation, node)
     }
     for machine, spec in machines.items():
         if machine.partition(".")[0] not in registered and _address_of(observation, machine) not in already_reported:
-            address = next(map(str, items(spec.get("addresses"))), machine)
-            yield Found(
+            address = next(map(str, items_or_empty(spec.get("addresses"))), machine)
+            yield RuleMatch(
                 "this machine is a member of the Talos cluster, but has no matching Kubernetes node",
                 hint(
                     "The kubelet must be able to reach an API server, and its first certificate signing request "
                     "must be approved. Check the requests:",
                     ShellCommand("kubectl get csr"),
-                    REGISTERS_AGAIN,
+                    _REREGISTER_HINT,
                     RESTART_KUBELET.format(node=address),
                 ),
                 member=_address_of(observation, machine),
             )
 
 
-def _machines(observation: TalosObservation) -> dict[str, Mapping[str, Any]]:
+def _machine_specs(observation: TalosObservation) -> dict[str, Mapping[str, Any]]:
     """Return the specs of the Talos cluster members, keyed by hostname."""
     rows = next((node.cluster_members.value for node in observation.nodes if node.cluster_members.value), ())
-    specs = [mapping(row.spec) for row in rows]
+    specs = [mapping_or_empty(row.spec) for row in rows]
     return {str(spec["hostname"]): spec for spec in specs if spec.get("hostname")}
 
 
 def _address_of(observation: TalosObservation, name: str) -> str:
     """Return the address that identifies the node in findings, or `name` if the node was not inspected."""
-    for machine, spec in _machines(observation).items():
+    for machine, spec in _machine_specs(observation).items():
         if machine.partition(".")[0] == name.partition(".")[0]:
-            addresses = set(map(str, items(spec.get("addresses"))))
+            addresses = set(map(str, items_or_empty(spec.get("addresses"))))
             return next((node.address for node in observation.nodes if node.host in addresses), name)
     return name
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "kubernetes.request_waits",
         "warning",
         "`kubectl logs`, `exec` and `top` fail with `remote error: tls: internal error`, or a node never joins.",
@@ -656,39 +666,43 @@ def _address_of(observation: TalosObservation, name: str) -> str:
         "the nodes' logs.",
     )
 )
-def requests(observation: TalosObservation) -> Iterator[Found]:
+def pending_certificate_requests(observation: TalosObservation) -> Iterator[RuleMatch]:
     kubernetes = observation.kubernetes.value
     if kubernetes is None:
-        started_nodes = [node for node in observation.nodes if not _comes_up(observation, node)]
-        if hosts := [node.host for node in started_nodes if _lately(observation, node, _NO_SERVING_CERTIFICATE)]:
-            yield Found(
-                f"the kubelet has no serving certificate on {listing(hosts)}", _approve(_SERVING), about=_SERVING
+        started_nodes = [node for node in observation.nodes if not _is_starting(observation, node)]
+        if hosts := [
+            node.host for node in started_nodes if _find_recent_phrase(observation, node, _NO_SERVING_CERTIFICATE)
+        ]:
+            yield RuleMatch(
+                f"the kubelet has no serving certificate on {comma_separated(hosts)}",
+                _approval_hint(_SERVING_SIGNER),
+                about=_SERVING_SIGNER,
             )
         return
-    for signer in (_SERVING, _CLIENT):
+    for signer in (_SERVING_SIGNER, _CLIENT_SIGNER):
         pending = [
             request
             for request in kubernetes.requests
-            if request.signer == signer and not _is_young(observation, request.since)
+            if request.signer == signer and not _is_within_grace_period(observation, request.since)
         ]
         if pending:
-            yield Found(
-                f"{count(len(pending), 'certificate signing request')} from "
-                f"{listing(sorted({request.requester for request in pending}))} {for_count(len(pending), 'is', 'are')} "
+            yield RuleMatch(
+                f"{format_count(len(pending), 'certificate signing request')} from "
+                f"{comma_separated(sorted({request.requester for request in pending}))} {singular_or_plural(len(pending), 'is', 'are')} "
                 "pending approval",
-                _approve(signer),
-                evidence={"signer": signer, "requests": listing(request.name for request in pending[:5])},
+                _approval_hint(signer),
+                evidence={"signer": signer, "requests": comma_separated(request.name for request in pending[:5])},
                 about=signer,
             )
 
 
-def _approve(signer: str) -> str:
+def _approval_hint(signer: str) -> str:
     manual_approval = hint(
         "To approve a request manually, verify that you recognize the node, then run:",
         ShellCommand("kubectl get csr"),
         ShellCommand("kubectl certificate approve NAME"),
     )
-    if signer == _CLIENT:
+    if signer == _CLIENT_SIGNER:
         return hint(
             "The node cannot join until its request is approved. kube-controller-manager approves these requests "
             "automatically, so check that it is running:",
@@ -703,12 +717,12 @@ def _approve(signer: str) -> str:
     )
 
 
-def _is_young(observation: TalosObservation, since: datetime | None) -> bool:
-    return since is not None and observation.taken_at - since < _COMES_UP
+def _is_within_grace_period(observation: TalosObservation, since: datetime | None) -> bool:
+    return since is not None and observation.taken_at - since < _STARTUP_GRACE_PERIOD
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "node.worker_silent",
         "warning",
         "The Talos API does not start on a worker node.",
@@ -716,10 +730,10 @@ def _is_young(observation: TalosObservation, since: datetime | None) -> bool:
         "A connection test to port 50000 on each worker in the Talos member list.",
     )
 )
-def silent_workers(observation: TalosObservation) -> Iterator[Found]:
+def unreachable_workers(observation: TalosObservation) -> Iterator[RuleMatch]:
     control_plane_host = next((node.host for node in observation.control_planes if node.version.is_known), "NODE")
-    for worker in observation.silent_workers:
-        yield Found(
+    for worker in observation.unreachable_workers:
+        yield RuleMatch(
             "the worker is up, but its Talos API refuses connections",
             hint(
                 "The worker uses the cluster endpoint to find a control plane node, and then requests its "

@@ -7,28 +7,28 @@ from dataclasses import dataclass
 
 from etcd_dr.domain.cluster import MemberStatus
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.findings import Code, EvidenceValue, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.findings import EvidenceValue, FindingCode, Severity
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import Found, listing
-from etcd_dr.domain.members.observation import ClockReading, EndpointObservation, certainly_apart
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
+from etcd_dr.domain.members.observation import ClockReading, EndpointObservation, confirmed_skew_seconds
 from etcd_dr.domain.nodes.platforms import talosctl
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import SETTLED_STAGES, TalosReport, is_time_synced, items, mapping
-from etcd_dr.domain.text import one_line
+from etcd_dr.domain.nodes.talos import SETTLED_STAGES, TalosReport, is_time_synced, items_or_empty, mapping_or_empty
+from etcd_dr.domain.text import collapse_whitespace
 from etcd_dr.hints import ShellCommand, hint
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "clock.skew",
         "warning, critical",
         "A clock is off by at least 1 s (warning) or 30 s (critical), after allowing for measurement error.",
         "Correct the clock that is wrong.",
     )
 )
-def clock_skew(check: ClusterRound) -> Iterator[Found]:
+def clock_skew(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report clock skew between this machine and the members.
 
     If the members' clocks agree with each other, the rule reports the local clock as wrong.
@@ -41,13 +41,15 @@ def clock_skew(check: ClusterRound) -> Iterator[Found]:
         if (clock := endpoint.http.clock.value) is not None
     ]
     skewed = [
-        (label, clock) for label, clock in readings if clock.certain_seconds >= thresholds.clock_skew_warning_seconds
+        (label, clock) for label, clock in readings if clock.min_skew_seconds >= thresholds.clock_skew_warning_seconds
     ]
     is_local_clock_wrong = (
-        len(readings) > 1 and len(skewed) == len(readings) and not certainly_apart([clock for _, clock in readings])
+        len(readings) > 1
+        and len(skewed) == len(readings)
+        and not confirmed_skew_seconds([clock for _, clock in readings])
     )
     if is_local_clock_wrong:
-        skewed = [min(skewed, key=lambda pair: pair[1].certain_seconds)]
+        skewed = [min(skewed, key=lambda pair: pair[1].min_skew_seconds)]
 
     for label, reading in skewed:
         seconds = abs(reading.offset_seconds)
@@ -57,7 +59,9 @@ def clock_skew(check: ClusterRound) -> Iterator[Found]:
             "resolution_seconds": round(reading.resolution_seconds, 2),
         }
         severity = (
-            Severity.CRITICAL if reading.certain_seconds >= thresholds.clock_skew_critical_seconds else Severity.WARNING
+            Severity.CRITICAL
+            if reading.min_skew_seconds >= thresholds.clock_skew_critical_seconds
+            else Severity.WARNING
         )
         summary = f"the member's clock is {seconds:.1f} s {'ahead of' if is_ahead else 'behind'} this machine's clock"
         next_step = hint(
@@ -74,12 +78,12 @@ def clock_skew(check: ClusterRound) -> Iterator[Found]:
                 "expiry. Check the time synchronization:",
                 commands,
             )
-            evidence["members"] = listing(label for label, _ in readings)
-        yield Found(summary, next_step, None if is_local_clock_wrong else label, evidence, severity=severity)
+            evidence["members"] = comma_separated(label for label, _ in readings)
+        yield RuleMatch(summary, next_step, None if is_local_clock_wrong else label, evidence, severity=severity)
 
 
 @rule.hosts(
-    Code(
+    FindingCode(
         "host.clock",
         "warning",
         "Certificates are rejected as not yet valid, and leases expire early.",
@@ -87,11 +91,11 @@ def clock_skew(check: ClusterRound) -> Iterator[Found]:
         "Each node's clock, compared with this machine's clock. The margin of error is half the round-trip time.",
     )
 )
-def host_clocks(observation: HostsObservation) -> Iterator[Found]:
+def host_clocks(observation: HostsObservation) -> Iterator[RuleMatch]:
     readings = {node.name: node.clock for node in observation.nodes if node.clock is not None}
-    skew_seconds = certainly_apart(readings.values())
+    skew_seconds = confirmed_skew_seconds(readings.values())
     if skew_seconds > 1.5:
-        yield Found(
+        yield RuleMatch(
             f"the clock skew between the nodes is at least {skew_seconds:.0f} s",
             hint(
                 "Certificates and leases depend on accurate clocks. Configure the same time servers on all nodes, "
@@ -99,12 +103,12 @@ def host_clocks(observation: HostsObservation) -> Iterator[Found]:
                 ShellCommand("timedatectl"),
                 ShellCommand("chronyc tracking"),
             ),
-            evidence=_offsets(readings),
+            evidence=_clock_offsets(readings),
         )
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "node.clock_skew",
         "warning",
         "Certificates are rejected as not yet valid, and leases expire early.",
@@ -112,12 +116,12 @@ def host_clocks(observation: HostsObservation) -> Iterator[Found]:
         "Each node's clock, compared with this machine's clock. The margin of error is half the round-trip time.",
     )
 )
-def talos_clocks(observation: TalosObservation) -> Iterator[Found]:
+def talos_clocks(observation: TalosObservation) -> Iterator[RuleMatch]:
     readings = {node.address: node.clock.value for node in observation.nodes if node.clock.value is not None}
-    skew_seconds = certainly_apart(readings.values())
+    skew_seconds = confirmed_skew_seconds(readings.values())
     if skew_seconds > 2:
         hosts = [node.host for node in observation.nodes if node.clock.value is not None]
-        yield Found(
+        yield RuleMatch(
             f"the clock skew between the nodes is at least {skew_seconds:.1f} s",
             hint(
                 "Configure the same time servers on all nodes (machine.time.servers), and do not set "
@@ -125,16 +129,16 @@ def talos_clocks(observation: TalosObservation) -> Iterator[Found]:
                 "status:",
                 ShellCommand(f"talosctl -e {hosts[0]} -n {','.join(hosts)} get timestatus"),
             ),
-            evidence=_offsets(readings),
+            evidence=_clock_offsets(readings),
         )
 
 
-def _offsets(readings: dict[str, ClockReading]) -> dict[str, float]:
+def _clock_offsets(readings: dict[str, ClockReading]) -> dict[str, float]:
     return {node: round(reading.offset_seconds, 1) for node, reading in readings.items()}
 
 
 @rule.talos_machine(
-    Code(
+    FindingCode(
         "node.clock_unsynced",
         "warning",
         "Talos reports `time is not in sync yet`.",
@@ -142,16 +146,16 @@ def _offsets(readings: dict[str, ClockReading]) -> dict[str, float]:
         "The Talos TimeStatuses resource.",
     )
 )
-def clock_unsynced(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def clock_unsynced(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     if is_time_synced(node.time_status.value) is False:
-        yield Found(
+        yield RuleMatch(
             "the clock is not synchronized, so Talos would reject a bootstrap",
             hint("Check the node's time servers:", ShellCommand(talosctl(node.host, "time"))),
         )
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "host.swap",
         "info",
         "The kubelet does not start after a reboot.",
@@ -159,9 +163,9 @@ def clock_unsynced(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "The contents of /proc/swaps.",
     )
 )
-def swap(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def swap(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     if node.has_swap and observation.has_kubelet:
-        yield Found(
+        yield RuleMatch(
             "swap is enabled",
             hint(
                 "A kubelet that is not configured for swap fails at its next restart. Swapping also makes etcd miss "
@@ -173,7 +177,7 @@ def swap(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "host.renamed",
         "info",
         "`kubeadm upgrade` or `kubeadm reset` cannot find the etcd member.",
@@ -181,7 +185,7 @@ def swap(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The hostname, compared with the member name.",
     )
 )
-def renamed(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def host_renamed(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     """Report a node whose hostname no longer matches its etcd member name.
 
     kubeadm names the member after the node. The member keeps its name and ID if the node is renamed.
@@ -196,7 +200,7 @@ def renamed(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
     ):
         return
     if name.partition(".")[0] != short_hostname:
-        yield Found(
+        yield RuleMatch(
             f"the hostname {node.hostname} differs from the etcd member name {name}",
             hint(
                 "This does not affect etcd. However, `kubeadm upgrade` and `kubeadm reset` look up the member by "
@@ -207,14 +211,14 @@ def renamed(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.talos_machine(
-    Code(
+    FindingCode(
         "node.init",
         "warning",
         "A restore results in an empty cluster.",
         "Talos ignores a restore on machines of type init. Set machine.type to controlplane and reboot the node.",
         "The Talos MachineTypes resource.",
     ),
-    Code(
+    FindingCode(
         "node.worker",
         "warning",
         "The node list includes a worker.",
@@ -222,9 +226,9 @@ def renamed(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The Talos MachineTypes resource.",
     ),
 )
-def machine_type(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def machine_type(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     if node.machine_type.value == "init":
-        yield Found(
+        yield RuleMatch(
             "the machine type is init, so Talos would ignore a restore and bootstrap an empty cluster",
             hint(
                 "Set machine.type to controlplane:",
@@ -234,7 +238,7 @@ def machine_type(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
             code="node.init",
         )
     elif node.is_worker:
-        yield Found(
+        yield RuleMatch(
             "this node is a worker and does not run etcd",
             "Remove the node from --nodes or talos.nodes. If the node should be a control plane node, its machine "
             "configuration is wrong.",
@@ -243,14 +247,14 @@ def machine_type(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
 
 
 @rule.talos_machine(
-    Code(
+    FindingCode(
         "node.stage",
         "warning",
         "The machine is installing, upgrading, resetting or in maintenance mode.",
         "Wait for the operation to finish. Rebooting immediately after a bootstrap discards the restored data.",
         "The Talos MachineStatuses resource.",
     ),
-    Code(
+    FindingCode(
         "node.not_ready",
         "info",
         "The machine is running but not ready.",
@@ -258,13 +262,15 @@ def machine_type(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "The unmet conditions in the MachineStatuses resource.",
     ),
 )
-def stage(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
-    status = mapping(node.machine_status.value)
+def machine_stage(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
+    status = mapping_or_empty(node.machine_status.value)
     current_stage = str(status.get("stage", ""))
-    unmet = map(mapping, items(mapping(status.get("status")).get("unmetConditions")))
-    reasons = listing(one_line(f"{condition.get('name')}: {condition.get('reason')}") for condition in unmet)
+    unmet = map(mapping_or_empty, items_or_empty(mapping_or_empty(status.get("status")).get("unmetConditions")))
+    reasons = comma_separated(
+        collapse_whitespace(f"{condition.get('name')}: {condition.get('reason')}") for condition in unmet
+    )
     if current_stage and current_stage not in SETTLED_STAGES:
-        yield Found(
+        yield RuleMatch(
             f"the machine is in the {current_stage} stage",
             hint(
                 "Wait until the machine is running before you make any changes. Check its status:",
@@ -275,7 +281,7 @@ def stage(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         )
     elif reasons:
         next_step = hint("Check the node's services:", ShellCommand(talosctl(node.host, "services")))
-        yield Found(f"the machine is not ready: {reasons}", next_step, code="node.not_ready")
+        yield RuleMatch(f"the machine is not ready: {reasons}", next_step, code="node.not_ready")
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,7 +294,7 @@ class _DataIntegrityBug:
     reference: str
 
 
-_KNOWN_FAULTS = (
+_KNOWN_BUGS = (
     _DataIntegrityBug(
         affects=lambda version: EtcdVersion(3, 5, 0) <= version <= EtcdVersion(3, 5, 2),
         severity=Severity.WARNING,
@@ -302,7 +308,7 @@ _KNOWN_FAULTS = (
         reference="etcd#19557 affects 3.5.1 to 3.5.19; the wrong record can survive an upgrade, see etcd#20793",
     ),
     _DataIntegrityBug(
-        affects=lambda version: version.may_send_another_file,
+        affects=lambda version: version.has_snapshot_reopen_bug,
         severity=Severity.INFO,
         description=(
             "a snapshot taken while the member is receiving a raft snapshot can be corrupt (it contains parts "
@@ -314,18 +320,18 @@ _KNOWN_FAULTS = (
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "member.version_affected",
         "warning, info",
         "A member runs an etcd version with a known data integrity bug.",
         "Take a snapshot, then upgrade etcd.",
     )
 )
-def version_affected(_: ClusterRound, __: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
+def version_affected(_: ClusterCheck, __: EndpointObservation, status: MemberStatus) -> Iterator[RuleMatch]:
     version = EtcdVersion.parse(status.version)
-    for bug in _KNOWN_FAULTS:
+    for bug in _KNOWN_BUGS:
         if version is not None and bug.affects(version):
-            yield Found(
+            yield RuleMatch(
                 f"etcd {status.version} has a known bug: {bug.description}",
                 hint(
                     "Take a snapshot:",
@@ -340,7 +346,7 @@ def version_affected(_: ClusterRound, __: EndpointObservation, status: MemberSta
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "member.version_mixed",
         "info, warning",
         "Members run different etcd versions. The severity changes to `warning` if the minor versions still differ "
@@ -348,20 +354,20 @@ def version_affected(_: ClusterRound, __: EndpointObservation, status: MemberSta
         "Finish the upgrade.",
     )
 )
-def version_mixed(check: ClusterRound) -> Iterator[Found]:
+def version_mixed(check: ClusterCheck) -> Iterator[RuleMatch]:
     versions = {check.view.label_of(endpoint): status.version for endpoint, status in check.view.statuses}
     if len(set(versions.values())) < 2:
         return
     since = check.now
     for earlier in reversed(check.history):
         statuses = [endpoint.latest_status for endpoint in earlier.endpoints]
-        if len(_minors(status.version for status in statuses if status is not None)) < 2:
+        if len(_minor_versions(status.version for status in statuses if status is not None)) < 2:
             break
         since = earlier.taken_at
     mixed_seconds = (check.now - since).total_seconds()
-    is_overdue = len(_minors(versions.values())) > 1 and mixed_seconds >= check.thresholds.version_mix_seconds
-    yield Found(
-        f"members run different etcd versions: {listing(sorted(set(versions.values())))}",
+    is_overdue = len(_minor_versions(versions.values())) > 1 and mixed_seconds >= check.thresholds.version_mix_seconds
+    yield RuleMatch(
+        f"members run different etcd versions: {comma_separated(sorted(set(versions.values())))}",
         hint(
             "Finish the upgrade. The cluster is limited to the features of the older minor version until all "
             "members run the newer version. Check the member versions:",
@@ -372,12 +378,12 @@ def version_mixed(check: ClusterRound) -> Iterator[Found]:
     )
 
 
-def _minors(versions: Iterable[str]) -> set[tuple[str, ...]]:
+def _minor_versions(versions: Iterable[str]) -> set[tuple[str, ...]]:
     return {tuple(version.split(".")[:2]) for version in versions}
 
 
 @rule.hosts(
-    Code(
+    FindingCode(
         "etcd.versions_differ",
         "info",
         "The nodes run different versions of etcd.",
@@ -385,14 +391,14 @@ def _minors(versions: Iterable[str]) -> set[tuple[str, ...]]:
         "The image tags in the manifests, or the versions that the etcd binaries report.",
     )
 )
-def host_versions_differ(observation: HostsObservation) -> Iterator[Found]:
+def host_versions_differ(observation: HostsObservation) -> Iterator[RuleMatch]:
     versions = {
         node.name: node.etcd_version for node in observation.nodes if node.etcd is not None and node.etcd_version
     }
     if len(set(versions.values())) > 1:
-        yield Found(
+        yield RuleMatch(
             f"the nodes are configured with {len(set(versions.values()))} different etcd versions: "
-            + listing(f"{name} {version}" for name, version in versions.items()),
+            + comma_separated(f"{name} {version}" for name, version in versions.items()),
             hint(
                 "Finish the upgrade before you make any other change. A snapshot can be restored only with the same "
                 "or a newer etcd version. On kubeadm, run this command on one node at a time:",
@@ -403,7 +409,7 @@ def host_versions_differ(observation: HostsObservation) -> Iterator[Found]:
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "node.versions_differ",
         "info",
         "Nodes run different Talos versions.",
@@ -411,17 +417,17 @@ def host_versions_differ(observation: HostsObservation) -> Iterator[Found]:
         "The Talos version of each node.",
     )
 )
-def talos_versions_differ(observation: TalosObservation) -> Iterator[Found]:
+def talos_versions_differ(observation: TalosObservation) -> Iterator[RuleMatch]:
     tags = {node.version.value.tag for node in observation.control_planes if node.version.value}
     if len(tags) > 1:
-        yield Found(
-            f"the control plane runs {len(tags)} versions of Talos: {listing(sorted(tags))}",
+        yield RuleMatch(
+            f"the control plane runs {len(tags)} versions of Talos: {comma_separated(sorted(tags))}",
             "Finish the upgrade. A snapshot can be restored only with the same or a newer etcd version.",
         )
 
 
 @rule.talos_node(
-    Code(
+    FindingCode(
         "node.many_addresses",
         "warning",
         "A restore fails with `URL scheme must be http, https, unix, or unixs`.",
@@ -430,14 +436,14 @@ def talos_versions_differ(observation: TalosObservation) -> Iterator[Found]:
         "The EtcdSpecs resource and the Talos version.",
     )
 )
-def many_addresses(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def many_addresses(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     version = node.version.value
     addresses = node.advertised_addresses
-    if version is not None and not version.restores_with_many_addresses and len(addresses) > 1:
-        yield Found(
+    if version is not None and not version.can_restore_with_multiple_addresses and len(addresses) > 1:
+        yield RuleMatch(
             f"restores fail on Talos {version.tag} because etcd advertises {len(addresses)} addresses "
             "(siderolabs/talos#11257)",
             "Upgrade to Talos 1.10.5 or later, or restrict cluster.etcd.advertisedSubnets so that it matches only "
             "one address.",
-            evidence={"addresses": listing(addresses)},
+            evidence={"addresses": comma_separated(addresses)},
         )

@@ -8,25 +8,25 @@ from collections.abc import Iterator
 from pathlib import PurePosixPath
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.cluster import id_text
-from etcd_dr.domain.findings import Code, Severity
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.findings import FindingCode, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
-from etcd_dr.domain.health.faults import FAULTS, told
+from etcd_dr.domain.health.faults import FAULTS, describe_fault
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import Found, listing
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.nodes.etcd import ConfigFault, Launch
-from etcd_dr.domain.nodes.platforms import platform_named, talosctl
+from etcd_dr.domain.nodes.etcd import ConfigFileFault, LaunchConfig
+from etcd_dr.domain.nodes.platforms import get_platform, talosctl
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport, forces_new_cluster
-from etcd_dr.domain.text import count
+from etcd_dr.domain.text import format_count
 from etcd_dr.hints import ShellCommand, hint
 
-_RECOVERY = re.compile(r"etcd-dr-(?:join-)?([A-Za-z0-9][A-Za-z0-9_-]*)")
+_RECOVERY_ID_PATTERN = re.compile(r"etcd-dr-(?:join-)?([A-Za-z0-9][A-Za-z0-9_-]*)")
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "recovery.fence",
         "critical",
         "The API server or etcd stays down after a recovery.",
@@ -34,11 +34,11 @@ _RECOVERY = re.compile(r"etcd-dr-(?:join-)?([A-Za-z0-9][A-Za-z0-9_-]*)")
         "Files created by an etcd-dr recovery to prevent components from starting.",
     )
 )
-def fences(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def fences(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     for path in node.fences:
-        match = _RECOVERY.search(path)
+        match = _RECOVERY_ID_PATTERN.search(path)
         recovery_id = match[1] if match else "ID"
-        yield Found(
+        yield RuleMatch(
             f"etcd or one of its clients is blocked from starting on this node by a recovery: {path}",
             hint(
                 "If the recovery is still running, wait for it to finish. Check its status:",
@@ -54,7 +54,7 @@ def fences(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "recovery.set_aside",
         "info",
         "Disk usage grows after each recovery.",
@@ -62,44 +62,50 @@ def fences(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "Directories next to the data directory that were renamed by a recovery.",
     )
 )
-def set_aside(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def old_data_directories(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     """Report old data directories left by recoveries, but only if the current data is intact.
 
     Otherwise, the old directories may hold the last copy of the data, so the rule must not suggest deleting them.
     """
     data = node.data
-    if data is not None and data.is_whole and not data.damage and (directories := data.kept_by_recoveries):
-        yield Found(
-            f"earlier recoveries left {count(len(directories), 'old data directory', 'old data directories')} "
+    if data is not None and data.is_complete and not data.damage and (directories := data.moved_by_recoveries):
+        yield RuleMatch(
+            f"earlier recoveries left {format_count(len(directories), 'old data directory', 'old data directories')} "
             "on this node",
             hint(
                 "Old data directories use disk space and contain every Secret that existed when they were last "
                 "used. When you no longer need the directories, delete them:",
                 ShellCommand(node.command("rm -rf " + " ".join(directories))),
             ),
-            evidence={"directories": listing(directories)},
+            evidence={"directories": comma_separated(directories)},
         )
 
 
 @rule.host(*FAULTS[Cause.FORCES_NEW_CLUSTER].codes)
-def forced(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def force_new_cluster(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     if node.etcd is None or not node.etcd.forces_new_cluster:
         return
     location = node.etcd.forces_new_cluster
     path = node.etcd.force_flag_file
-    show_command = node.command(f"grep -n -i force.new.cluster {path}" if path else observation.show_settings(node))
-    yield Found(*told(Cause.FORCES_NEW_CLUSTER, place=location, show=show_command), evidence={"place": location})
+    show_command = node.command(
+        f"grep -n -i force.new.cluster {path}" if path else observation.show_settings_command(node)
+    )
+    yield RuleMatch(
+        *describe_fault(Cause.FORCES_NEW_CLUSTER, place=location, show=show_command), evidence={"place": location}
+    )
 
 
 @rule.talos_node(*FAULTS[Cause.FORCES_NEW_CLUSTER].codes)
-def talos_forced(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def talos_force_new_cluster(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     if forces_new_cluster(node.etcd_spec.value):
         edit = talosctl(node.host, "edit", "machineconfig", "--mode=no-reboot")
-        yield Found(*told(Cause.FORCES_NEW_CLUSTER, on_talos=True, place="cluster.etcd.extraArgs", edit=edit))
+        yield RuleMatch(
+            *describe_fault(Cause.FORCES_NEW_CLUSTER, on_talos=True, place="cluster.etcd.extraArgs", edit=edit)
+        )
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "pod.etcd_missing",
         "warning, critical",
         "etcd is missing on one node after maintenance.",
@@ -110,35 +116,35 @@ def talos_forced(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "All files in the manifests directory, and etcd manifests in nearby directories.",
     )
 )
-def etcd_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def etcd_missing(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     if node.manifests.value is None or node.etcd_manifests:
         return
     if any(manifest.problem for manifest in node.manifests.value):
         return  # The unreadable manifest may be etcd's. It is reported as `pod.unreadable`.
     if any("etcd.y" in path for path in node.fences):
         return  # Reported as `recovery.fence`.
-    moved_manifest = node.elsewhere[0] if node.elsewhere else ""
+    moved_manifest = node.misplaced_manifests[0] if node.misplaced_manifests else ""
     other_node_runs = any(other.is_running for other in observation.nodes if other is not node)
     data_dir = next((other.etcd.data_dir for other in observation.nodes if other.etcd), "/var/lib/etcd")
     if moved_manifest:  # Let the shell read the data directory from the moved manifest.
         data_dir = f"$(grep data-dir= {moved_manifest} | cut -d= -f2)"
-    yield Found(
+    yield RuleMatch(
         f"there is no etcd manifest in {node.manifests_dir}"
         + (f", but there is one at {moved_manifest}" if moved_manifest else ""),
         hint(
             "First check whether the member's data still exists:",
             ShellCommand(node.command(f"ls {data_dir}/member")),
-            _bring_back(observation, node, moved_manifest),
+            _restore_manifest_hint(observation, node, moved_manifest),
             "If the data is missing (for example, after `kubeadm reset`), do not start etcd on this node. It would "
             "bootstrap a second cluster. Follow the steps below only if the data is missing.",
-            _join_again(observation, node),
+            _rejoin_hint(observation, node),
         ),
-        evidence={"manifests_dir": node.manifests_dir, "elsewhere": listing(node.elsewhere) or None},
+        evidence={"manifests_dir": node.manifests_dir, "elsewhere": comma_separated(node.misplaced_manifests) or None},
         severity=Severity.WARNING if other_node_runs else Severity.CRITICAL,
     )
 
 
-def _bring_back(observation: HostsObservation, node: NodeReport, moved_manifest: str) -> str:
+def _restore_manifest_hint(observation: HostsObservation, node: NodeReport, moved_manifest: str) -> str:
     """Return a hint for restoring the etcd manifest of a member that still has its data.
 
     `moved_manifest` is the path of a manifest found elsewhere on the node, or an empty string. The hint avoids `kubeadm
@@ -169,7 +175,7 @@ def _bring_back(observation: HostsObservation, node: NodeReport, moved_manifest:
     )
 
 
-def _join_again(observation: HostsObservation, node: NodeReport) -> str:
+def _rejoin_hint(observation: HostsObservation, node: NodeReport) -> str:
     """Return a hint for rejoining a node that has lost its data. Membership changes require quorum."""
     quorum_hint = hint(
         "Members cannot be removed or added without quorum. If quorum is lost, recover the cluster first:",
@@ -177,12 +183,12 @@ def _join_again(observation: HostsObservation, node: NodeReport) -> str:
     )
     if observation.has_quorum is False:
         return quorum_hint
-    platform = platform_named(observation.platform)
+    platform = get_platform(observation.platform)
     ids_on_nodes = {member.id for other in observation.nodes if (member := observation.member_of(other)) is not None}
-    orphaned_ids = [id_text(member.id) for member in observation.members if member.id not in ids_on_nodes]
+    orphaned_ids = [format_etcd_id(member.id) for member in observation.members if member.id not in ids_on_nodes]
     running = next((other for other in observation.nodes if other is not node and other.is_running), None)
     remove = platform.remove_member(orphaned_ids[0] if len(orphaned_ids) == 1 else "ID")
-    steps = platform.join_anew()
+    steps = platform.rejoin_hint()
     # `kubeadm reset` has already removed the member if the API server was reachable at the time.
     if orphaned_ids or not observation.members:
         steps = hint(
@@ -192,7 +198,7 @@ def _join_again(observation: HostsObservation, node: NodeReport) -> str:
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "pod.twice",
         "critical, warning",
         "etcd keeps restarting, and changes to its manifest have no effect.",
@@ -201,7 +207,7 @@ def _join_again(observation: HostsObservation, node: NodeReport) -> str:
         "Files in the manifests directory that define the same pod.",
     )
 )
-def started_twice(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def duplicate_manifests(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     """Report pods that are defined by more than one manifest.
 
     The kubelet's file source loads every file whose name does not start with a dot, regardless of its extension.
@@ -211,21 +217,21 @@ def started_twice(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         if copies > 1:
             files = [manifest.file for manifest in manifests if manifest.pod == pod]
             extra = next((name for name in files if name != f"{pod}.yaml"), files[1])
-            yield Found(
-                f"{copies} files in {node.manifests_dir} define the pod {pod}: {listing(files)}",
+            yield RuleMatch(
+                f"{copies} files in {node.manifests_dir} define the pod {pod}: {comma_separated(files)}",
                 hint(
                     "The kubelet loads every file in this directory, including backup copies, and may use any of "
                     "them. Move the copy out of the directory:",
                     ShellCommand(node.command(f"mv {node.manifests_dir}/{extra} /root/")),
                 ),
-                evidence={"files": listing(files)},
+                evidence={"files": comma_separated(files)},
                 about=pod,
                 severity=Severity.CRITICAL if pod == "etcd" else Severity.WARNING,
             )
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "pod.unreadable",
         "warning",
         "A static pod disappeared after its manifest was edited.",
@@ -233,11 +239,11 @@ def started_twice(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The syntax of each manifest.",
     )
 )
-def unreadable(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def unreadable_manifests(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     for manifest in node.manifests.value or ():
         if manifest.problem:
             path = f"{node.manifests_dir}/{manifest.file}"
-            yield Found(
+            yield RuleMatch(
                 f"{path}: {manifest.problem}",
                 hint(
                     "The kubelet skips manifests that it cannot parse. Compare the file with the same manifest on "
@@ -249,7 +255,7 @@ def unreadable(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "pod.other_directory",
         "warning",
         "Changes to the manifests have no effect.",
@@ -257,10 +263,10 @@ def unreadable(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "staticPodPath in the kubelet configuration.",
     )
 )
-def other_directory(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def wrong_manifests_directory(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     kubelet_directory = node.static_pod_path.rstrip("/")
     if kubelet_directory and node.manifests_dir and kubelet_directory != node.manifests_dir.rstrip("/"):
-        yield Found(
+        yield RuleMatch(
             f"the kubelet reads static pods from {kubelet_directory}, but etcd-dr is configured to use "
             f"{node.manifests_dir}",
             hint(
@@ -272,7 +278,7 @@ def other_directory(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.hosts(
-    Code(
+    FindingCode(
         "etcd.same_identity",
         "critical",
         "Two nodes have the same member name or peer URL.",
@@ -280,7 +286,7 @@ def other_directory(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The member names and peer URLs of all nodes.",
     )
 )
-def same_identity(observation: HostsObservation) -> Iterator[Found]:
+def same_identity(observation: HostsObservation) -> Iterator[RuleMatch]:
     nodes_by_identity: dict[tuple[str, str], list[str]] = {}
     for node in observation.nodes:
         if node.etcd is not None and node.etcd.settings:
@@ -290,18 +296,18 @@ def same_identity(observation: HostsObservation) -> Iterator[Found]:
                 nodes_by_identity.setdefault(identity, []).append(node.name)
     for (kind, value), nodes in sorted(nodes_by_identity.items()):
         if len(nodes) > 1:
-            yield Found(
+            yield RuleMatch(
                 f"{' and '.join(nodes)} have the same {kind}: {value}",
-                f"A manifest or systemd unit was copied between nodes ({listing(nodes)}), but the name and addresses "
+                f"A manifest or systemd unit was copied between nodes ({comma_separated(nodes)}), but the name and addresses "
                 "were not updated. Correct --name, --initial-advertise-peer-urls and --advertise-client-urls in the "
                 "copy.",
-                evidence={"nodes": listing(nodes), "value": value},
+                evidence={"nodes": comma_separated(nodes), "value": value},
                 about=value,
             )
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "etcd.config_file",
         "warning, critical",
         "etcd exits immediately after its --config-file was edited or moved.",
@@ -310,16 +316,16 @@ def same_identity(observation: HostsObservation) -> Iterator[Found]:
         "The file that --config-file or ETCD_CONFIG_FILE specifies.",
     )
 )
-def config_file(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def config_file(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     fault = node.config_fault
     if fault is None:
         return
     other_node_runs = any(other.is_running for other in observation.nodes if other is not node)
     suffix = " (etcd is running but would fail to restart)" if node.is_running else ""
-    yield Found(
+    yield RuleMatch(
         f"the etcd configuration file {fault.path} {fault.problem}{suffix}",
         hint(
-            _mend_config(observation, node, fault),
+            _fix_config_hint(observation, node, fault),
             "Do not remove any member or wipe any data until the file is fixed. Without this file, the location of "
             "the data directory is unknown. After you fix the file, check again:",
             ShellCommand("etcd-dr doctor"),
@@ -329,7 +335,7 @@ def config_file(observation: HostsObservation, node: NodeReport) -> Iterator[Fou
     )
 
 
-def _mend_config(observation: HostsObservation, node: NodeReport, fault: ConfigFault) -> str:
+def _fix_config_hint(observation: HostsObservation, node: NodeReport, fault: ConfigFileFault) -> str:
     if fault.line is not None:
         show_command = f"sed -n {max(1, fault.line - 3)},{fault.line + 2}p {fault.path}"
         return hint(
@@ -355,7 +361,7 @@ def _mend_config(observation: HostsObservation, node: NodeReport, fault: ConfigF
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "etcd.flags",
         "warning",
         "etcd fails to start when its data directory is empty, or ignores the settings in its systemd unit or "
@@ -366,18 +372,18 @@ def _mend_config(observation: HostsObservation, node: NodeReport, fault: ConfigF
         "--config-file is combined with other flags or environment variables.",
     )
 )
-def flags(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    show_command = node.command(observation.show_settings(node))
+def flags(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
+    show_command = node.command(observation.show_settings_command(node))
     etcd = node.etcd
     data = node.data
     is_fresh = data is not None and (data.is_empty or data.is_unused)
-    unknown_reason = etcd.hidden if etcd is not None else node.why_unknown
+    unknown_reason = etcd.uncertainty if etcd is not None else node.unknown_reason
     if (
         unknown_reason
         and node.config_fault is None
         and not any(manifest.problem for manifest in node.manifests.value or ())
     ):
-        yield Found(
+        yield RuleMatch(
             f"cannot determine etcd's startup settings: {unknown_reason}",
             hint(
                 "During a recovery, etcd-dr can stop and start this member, but cannot configure it to join a "
@@ -390,8 +396,8 @@ def flags(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
         return
     if etcd.ignored:
         path = etcd.settings.get("config-file", "")
-        yield Found(
-            f"etcd reads only {path} and ignores {listing(etcd.ignored)}",
+        yield RuleMatch(
+            f"etcd reads only {path} and ignores {comma_separated(etcd.ignored)}",
             hint(
                 "Move the settings that you need into that file, and remove the ignored settings to avoid "
                 "confusion. To compare the two, run:",
@@ -401,9 +407,9 @@ def flags(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
             evidence={"path": path},
             about="ignored",
         )
-    problem = _contradiction(etcd) if is_fresh and not unknown_reason else ""
+    problem = _find_inconsistency(etcd) if is_fresh and not unknown_reason else ""
     if problem:
-        yield Found(
+        yield RuleMatch(
             f"the etcd flags are inconsistent: {problem}",
             hint(
                 "etcd fails to start with these flags if its data directory is empty. Check the flags:",
@@ -413,7 +419,7 @@ def flags(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
         )
 
 
-def _contradiction(etcd: Launch) -> str:
+def _find_inconsistency(etcd: LaunchConfig) -> str:
     """Describe an inconsistency in the bootstrap flags, or return an empty string if they are consistent.
 
     etcd validates these flags only if it has no data (embed/config.go, PeerURLsMapAndToken).
@@ -422,12 +428,12 @@ def _contradiction(etcd: Launch) -> str:
     if not members:
         return ""
     if etcd.member_name not in members:
-        return f"--name {etcd.member_name} is not in --initial-cluster ({listing(members)})"
+        return f"--name {etcd.member_name} is not in --initial-cluster ({comma_separated(members)})"
     listed_urls = members[etcd.member_name]
     advertised_urls = etcd.urls("initial-advertise-peer-urls")
     if advertised_urls and set(listed_urls) != set(advertised_urls):
         return (
-            f"--initial-cluster lists {listing(listed_urls)} for this member, but --initial-advertise-peer-urls is "
-            f"{listing(advertised_urls)}"
+            f"--initial-cluster lists {comma_separated(listed_urls)} for this member, but --initial-advertise-peer-urls is "
+            f"{comma_separated(advertised_urls)}"
         )
     return ""

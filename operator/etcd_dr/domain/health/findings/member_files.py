@@ -11,25 +11,25 @@ from collections.abc import Iterator
 from dataclasses import replace
 from datetime import datetime
 
-from etcd_dr.domain.cluster import id_text
+from etcd_dr.domain.cluster import format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.findings import Code, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.findings import FindingCode, Severity
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import Found, listing, upgrade_rule
-from etcd_dr.domain.health.membership import advise
-from etcd_dr.domain.health.upgrade_survey import BELIEVES_ITS_DATABASE, UpgradeSurvey
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated, upgrade_rule
+from etcd_dr.domain.health.membership import membership_advice
+from etcd_dr.domain.health.upgrade_facts import DATABASE_MEMBERSHIP_SINCE, UpgradeFacts
 from etcd_dr.domain.members.cluster_view import ListedMember
-from etcd_dr.domain.nodes.platforms import Platform, platform_named
-from etcd_dr.domain.nodes.releases import minor_of, minor_text
+from etcd_dr.domain.nodes.platforms import Platform, get_platform
+from etcd_dr.domain.nodes.releases import format_minor, parse_minor
 from etcd_dr.domain.nodes.removed_settings import serves_v2
 from etcd_dr.domain.snapshots.manifest import Manifest
-from etcd_dr.domain.stored_membership import Misrecorded, MisrecordedMember
+from etcd_dr.domain.stored_membership import ActualRole, MisrecordedMember
 from etcd_dr.hints import ShellCommand, hint
 
-_SETTLED_SECONDS = 120
-_DOWNGRADE_OPEN = Code(
+_MIN_UPTIME_SECONDS = 120
+_UNFINISHED_DOWNGRADE = FindingCode(
     "etcd.downgrade_open",
     "critical, warning",
     "A downgrade was enabled but never finished. etcd 3.5 members cannot be restarted. Members also fail to start "
@@ -41,15 +41,15 @@ _DOWNGRADE_OPEN = Code(
 )
 
 
-def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Platform) -> Found:
+def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Platform) -> RuleMatch:
     """Describe an unfinished downgrade to `target`. If the running version is unknown, assume the worst case."""
-    if running is None or _is_trap(target, running):
-        return Found(
+    if running is None or _prevents_restart(target, running):
+        return RuleMatch(
             f"an unfinished downgrade to {target} prevents etcd 3.5 members from restarting",
             hint(
                 "Do not restart any member until the downgrade is canceled. Use etcdctl 3.6 or later, because "
                 "etcdctl 3.5 does not have this command. The command reports a timeout but succeeds:",
-                ShellCommand(commands.cancel_downgrade_of_old()),
+                ShellCommand(commands.cancel_downgrade_on_3_5()),
                 "Then take a new snapshot so that etcd-dr can confirm that the downgrade was canceled:",
                 ShellCommand("etcd-dr snapshot save"),
                 "Snapshots taken after the downgrade was enabled are also affected. If you restore such a snapshot "
@@ -59,7 +59,7 @@ def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Pl
             evidence={"target": target},
             severity=Severity.CRITICAL,
         )
-    return Found(
+    return RuleMatch(
         f"a downgrade to {target} is enabled and has not finished, so the cluster keeps using the older protocol",
         hint(
             f"The downgrade finishes automatically a few seconds after the last member runs {target}. Check its "
@@ -73,34 +73,34 @@ def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Pl
     )
 
 
-def _is_trap(target: str, running: EtcdVersion) -> bool:
+def _prevents_restart(target: str, running: EtcdVersion) -> bool:
     """Return whether the unfinished downgrade prevents members from restarting.
 
     etcd 3.5 accepts a downgrade to 3.4 but cannot complete it. A downgrade from 3.6 to 3.5 is supported.
     """
-    return running.minor_line < (3, 6) and (minor_of(target) or (0, 0)) < running.minor_line
+    return running.major_minor < (3, 6) and (parse_minor(target) or (0, 0)) < running.major_minor
 
 
-@upgrade_rule(_DOWNGRADE_OPEN)
-def downgrade_open_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
+@upgrade_rule(_UNFINISHED_DOWNGRADE)
+def unfinished_downgrade_before_upgrade(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
     databases = ((member.label, member.records.database) for member in upgrade.members if member.records is not None)
     target_by_member = {label: database.versions.downgrade_to for label, database in databases if database is not None}
     targets = [target for target in target_by_member.values() if target is not None]
     if targets:
-        match = describe_downgrade(targets[0], running=upgrade.running, commands=upgrade.commands)
-        runs_target = minor_of(targets[0]) == upgrade.running.minor_line
+        match = describe_downgrade(targets[0], running=upgrade.running, commands=upgrade.platform)
+        runs_target = parse_minor(targets[0]) == upgrade.running.major_minor
         yield replace(
             match,
             severity=Severity.WARNING if runs_target else Severity.CRITICAL,
             evidence={
                 **match.evidence,
-                "databases": listing(label for label, target in target_by_member.items() if target),
+                "databases": comma_separated(label for label, target in target_by_member.items() if target),
             },
         )
 
 
-@rule.cluster(_DOWNGRADE_OPEN)
-def downgrade_open(check: ClusterRound) -> Iterator[Found]:
+@rule.cluster(_UNFINISHED_DOWNGRADE)
+def unfinished_downgrade(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report an unfinished downgrade.
 
     etcd 3.6 and later include the downgrade in the member status. For older versions, the rule uses the newest
@@ -109,33 +109,33 @@ def downgrade_open(check: ClusterRound) -> Iterator[Found]:
     running = check.view.lowest_version
     newest = check.snapshots.newest if check.snapshots is not None else None
     target = next((status.downgrade_to for _, status in check.view.statuses if status.downgrade_to), None)
-    if target is None and running is not None and newest is not None and is_of_cluster(check, newest):
+    if target is None and running is not None and newest is not None and is_from_cluster(check, newest):
         stored_target = newest.database.downgrade_to
-        target = stored_target if stored_target is not None and _is_trap(stored_target, running) else None
+        target = stored_target if stored_target is not None and _prevents_restart(stored_target, running) else None
     if target is not None:
         yield describe_downgrade(target, running=running, commands=check.commands)
 
 
-@rule.hosts(_DOWNGRADE_OPEN)
-def downgrade_open_on_nodes(observation: HostsObservation) -> Iterator[Found]:
+@rule.hosts(_UNFINISHED_DOWNGRADE)
+def unfinished_downgrade_on_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
     """Report an unfinished downgrade from the database files, for etcd versions before 3.6.
 
     All members store the same record, so only the first affected node is reported.
     """
-    if any(finding.code == _DOWNGRADE_OPEN.name for finding in observation.health):
+    if any(finding.code == _UNFINISHED_DOWNGRADE.name for finding in observation.health):
         return
     for node in observation.nodes:
         database = node.records.database if node.records is not None else None
         running = EtcdVersion.parse(node.etcd_version or "") if node.etcd is not None else None
         target = database.versions.downgrade_to if database is not None else None
-        if target is not None and running is not None and _is_trap(target, running):
-            match = describe_downgrade(target, running=running, commands=platform_named(observation.platform))
+        if target is not None and running is not None and _prevents_restart(target, running):
+            match = describe_downgrade(target, running=running, commands=get_platform(observation.platform))
             yield replace(match, evidence={**match.evidence, "node": node.name})
             return
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "etcd.version_held_back",
         "warning",
         "The storage version has not been updated several minutes after all members were upgraded to a new minor "
@@ -143,10 +143,10 @@ def downgrade_open_on_nodes(observation: HostsObservation) -> Iterator[Found]:
         "Check whether a removed member has reappeared in the member list. Such a member never reports its version. "
         "Also check for an unfinished downgrade.",
         "The storage version that members report on etcd 3.6 and later, compared with their binary version.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def version_held_back(check: ClusterRound) -> Iterator[Found]:
+def outdated_storage_version(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report a storage version that is older than the version that all members run.
 
     etcd normally updates it within seconds after the last member is upgraded (server/etcdserver, monitorVersions).
@@ -155,24 +155,24 @@ def version_held_back(check: ClusterRound) -> Iterator[Found]:
     for endpoint, status in check.view.statuses:
         metrics = endpoint.http.metrics.value
         started_at = metrics.process_started_at if metrics is not None else None
-        if status.downgrade_to or started_at is None or check.now.timestamp() - started_at < _SETTLED_SECONDS:
+        if status.downgrade_to or started_at is None or check.now.timestamp() - started_at < _MIN_UPTIME_SECONDS:
             return
         version = EtcdVersion.parse(status.version)
-        version_pairs.add((version.minor_line if version is not None else None, minor_of(status.storage_version)))
+        version_pairs.add((version.major_minor if version is not None else None, parse_minor(status.storage_version)))
     minor, storage = version_pairs.pop() if len(version_pairs) == 1 else (None, None)
     if minor is not None and storage is not None and minor >= (3, 6) and storage < minor:
-        yield Found(
-            f"all members run etcd {minor_text(minor)}, but the storage version is still {minor_text(storage)}",
+        yield RuleMatch(
+            f"all members run etcd {format_minor(minor)}, but the storage version is still {format_minor(storage)}",
             hint(
                 "Previously removed members may have reappeared. Compare the member list with your nodes. Before "
                 "you remove any member, run the upgrade check and read its instructions:",
-                ShellCommand(f"etcd-dr upgrade check --to {minor_text(minor)}"),
+                ShellCommand(f"etcd-dr upgrade check --to {format_minor(minor)}"),
             ),
-            evidence={"running": minor_text(minor), "storage": minor_text(storage)},
+            evidence={"running": format_minor(minor), "storage": format_minor(storage)},
         )
 
 
-_REMOVED = Code(
+_REMOVED = FindingCode(
     "members.removed_in_database",
     "warning, critical, info",
     "A database still lists removed members. etcd 3.6 treats them as current members, and etcd 3.7 counts them as "
@@ -181,7 +181,7 @@ _REMOVED = Code(
     "every member has written a new raft snapshot before you remove the stale members. Otherwise, all members crash.",
     "The databases in the latest snapshot and on the nodes, compared with the member list and the raft configuration.",
 )
-_LEARNER = Code(
+_LEARNER = FindingCode(
     "members.learner_in_database",
     "info, critical",
     "A database still lists a promoted member as a learner. etcd 3.6 may demote the member or fail to start. The "
@@ -192,41 +192,43 @@ _LEARNER = Code(
 )
 
 
-def _misrecorded(
+def _describe_stale_records(
     records: tuple[MisrecordedMember, ...], *, owner: str, running: EtcdVersion | None, commands: Platform
-) -> Iterator[Found]:
-    for advice in advise(records, owner=owner, version=running, commands=commands):
-        if advice.is_really is not Misrecorded.LEARNER:  # Learners are reported as `member.never_votes`.
-            yield Found(
+) -> Iterator[RuleMatch]:
+    for advice in membership_advice(records, owner=owner, version=running, platform=commands):
+        if advice.kind is not ActualRole.LEARNER:  # Learners are reported as `member.never_votes`.
+            yield RuleMatch(
                 advice.summary,
                 advice.next_step,
                 evidence={
-                    "members": listing(record.said for record in records if record.is_really is advice.is_really)
+                    "members": comma_separated(
+                        record.name_and_id for record in records if record.actual_role is advice.kind
+                    )
                 },
-                code=(_REMOVED if advice.is_really is Misrecorded.REMOVED else _LEARNER).name,
-                severity=Severity.INFO if advice.is_note else None,
+                code=(_REMOVED if advice.kind is ActualRole.REMOVED else _LEARNER).name,
+                severity=Severity.INFO if advice.is_informational else None,
             )
 
 
 @upgrade_rule(_REMOVED, _LEARNER)
-def misrecorded_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
-    target_trusts_database = bool(upgrade.minors) and upgrade.coming.minor >= BELIEVES_ITS_DATABASE
+def stale_records_before_upgrade(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
+    target_trusts_database = bool(upgrade.minors) and upgrade.target.minor >= DATABASE_MEMBERSHIP_SINCE
     owners_by_records: dict[frozenset[MisrecordedMember], list[str]] = {}
     for member, stale_records in upgrade.misrecorded:
         owners_by_records.setdefault(frozenset(stale_records), []).append(member.label)
     for shared_records, owners in owners_by_records.items():
         stale_records = tuple(sorted(shared_records, key=lambda record: (record.name, record.id)))
-        for match in _misrecorded(
-            stale_records, owner=listing(owners), running=upgrade.running, commands=upgrade.commands
+        for match in _describe_stale_records(
+            stale_records, owner=comma_separated(owners), running=upgrade.running, commands=upgrade.platform
         ):
-            evidence = {**match.evidence, "databases": listing(owners)}
+            evidence = {**match.evidence, "databases": comma_separated(owners)}
             yield replace(
                 match, evidence=evidence, severity=Severity.CRITICAL if target_trusts_database else match.severity
             )
 
 
 @rule.hosts(_REMOVED, _LEARNER)
-def misrecorded_on_nodes(observation: HostsObservation) -> Iterator[Found]:
+def stale_records_on_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
     """Report incorrect member records in the nodes' databases, unless the health check already reported them."""
     reported_codes = {finding.code for finding in observation.health}
     for node in observation.nodes:
@@ -234,60 +236,60 @@ def misrecorded_on_nodes(observation: HostsObservation) -> Iterator[Found]:
         if node.records is None or running is None:
             continue
         live_members = (
-            observation.members if observation.members and running.minor_line < BELIEVES_ITS_DATABASE else None
+            observation.members if observation.members and running.major_minor < DATABASE_MEMBERSHIP_SINCE else None
         )
         stale_records = node.records.misrecorded(live_members)
-        commands = platform_named(observation.platform)
-        for match in _misrecorded(stale_records, owner=node.name, running=running, commands=commands):
+        commands = get_platform(observation.platform)
+        for match in _describe_stale_records(stale_records, owner=node.name, running=running, commands=commands):
             if match.code not in reported_codes:
                 reported_codes.add(match.code)
                 yield replace(match, evidence={**match.evidence, "node": node.name})
 
 
 @rule.cluster(_REMOVED, _LEARNER)
-def misrecorded(check: ClusterRound) -> Iterator[Found]:
+def stale_records_in_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report incorrect member records in the cluster's newest snapshot.
 
     Records of removed members are ignored if every member has repaired its database since the snapshot. Stale learner
     records need a second restart, so they are reported until a newer snapshot shows the repair.
     """
     newest = check.snapshots.newest if check.snapshots else None
-    if newest is None or not is_of_cluster(check, newest):
+    if newest is None or not is_from_cluster(check, newest):
         return
     stale_records = newest.database.misrecorded_members
-    if stale_records and all_cleared(check, since=newest.taken_at):
+    if stale_records and all_databases_repaired(check, since=newest.taken_at):
         stale_records = tuple(record for record in stale_records if not record.is_removed)
     if not stale_records:
         return
     running = check.view.lowest_version
     owner = newest.source.member_name or newest.source.member_id or "a member"
-    for match in _misrecorded(stale_records, owner=owner, running=running, commands=check.commands):
+    for match in _describe_stale_records(stale_records, owner=owner, running=running, commands=check.commands):
         yield replace(match, evidence={**match.evidence, "snapshot_id": newest.id})
 
 
-def is_of_cluster(check: ClusterRound, snapshot: Manifest) -> bool:
+def is_from_cluster(check: ClusterCheck, snapshot: Manifest) -> bool:
     """Return whether the snapshot was taken from the checked cluster.
 
     Talos does not report a cluster ID, so Talos snapshots are matched by their members.
     """
     if snapshot.source.kind == "talos":
         return check.has_members_of(snapshot)
-    return check.view.cluster_id is not None and snapshot.source.cluster_id == id_text(check.view.cluster_id)
+    return check.view.cluster_id is not None and snapshot.source.cluster_id == format_etcd_id(check.view.cluster_id)
 
 
-def all_cleared(check: ClusterRound, *, since: datetime) -> bool:
+def all_databases_repaired(check: ClusterCheck, *, since: datetime) -> bool:
     """Return whether every member was started after `since` with a release that repairs its stored member list."""
 
     def is_repaired(row: ListedMember) -> bool:
         version = EtcdVersion.parse(row.status.version) if row.status else None
-        metrics = row.seen.http.metrics.value if row.seen else None
+        metrics = row.observation.http.metrics.value if row.observation else None
         started_at = metrics.process_started_at if metrics else None
-        return bool(version and version.clears_member_list and started_at and started_at > since.timestamp())
+        return bool(version and version.repairs_member_list and started_at and started_at > since.timestamp())
 
     return all(map(is_repaired, check.view.listed))
 
 
-_V2_CONTENT = Code(
+_V2_CONTENT = FindingCode(
     "etcd.v2_content",
     "warning, critical",
     "A member's store still contains v2 API keys, which prevent etcd 3.6 from starting. The severity is `critical` "
@@ -297,12 +299,12 @@ _V2_CONTENT = Code(
 )
 
 
-def _v2_content(paths: tuple[str, ...], commands: Platform) -> Found:
+def _describe_v2_content(paths: tuple[str, ...], commands: Platform) -> RuleMatch:
     # Users and roles are stored outside the key space, so `etcdctl rm` cannot delete them.
     auth_commands = {"/2/users": "user remove NAME", "/2/roles": "role remove NAME"}
     delete = auth_commands.get(paths[0]) or f"rm --recursive {shlex.quote(paths[0])}"
-    return Found(
-        f'the v2 store contains user data ({listing(paths)}), so etcd 3.6 and later fail to start with "detected '
+    return RuleMatch(
+        f'the v2 store contains user data ({comma_separated(paths)}), so etcd 3.6 and later fail to start with "detected '
         'disallowed custom content in v2store"',
         hint(
             "Identify the clients that still use the v2 API, and migrate the data that you need to v3. Then delete "
@@ -310,32 +312,36 @@ def _v2_content(paths: tuple[str, ...], commands: Platform) -> Found:
             "and --key-file to this command:",
             ShellCommand(f"ETCDCTL_API=2 etcdctl {delete}"),
             "Then remove --enable-v2 and make each member write a new raft snapshot.",
-            commands.renew_raft_snapshots(),
+            commands.force_raft_snapshot_hint(),
         ),
-        evidence={"paths": listing(paths)},
+        evidence={"paths": comma_separated(paths)},
     )
 
 
 @rule.hosts(_V2_CONTENT)
-def v2_content_on_nodes(observation: HostsObservation) -> Iterator[Found]:
+def v2_content_on_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
     for node in observation.nodes:
         snapshot = node.records.raft_snapshot if node.records is not None else None
-        if snapshot is not None and snapshot.users_content:
-            yield replace(_v2_content(snapshot.users_content, platform_named(observation.platform)), member=node.name)
+        if snapshot is not None and snapshot.user_paths:
+            yield replace(
+                _describe_v2_content(snapshot.user_paths, get_platform(observation.platform)), member=node.name
+            )
 
 
 @upgrade_rule(_V2_CONTENT)
-def v2_content_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
+def v2_content_before_upgrade(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
     for member in upgrade.members:
         snapshot = member.records.raft_snapshot if member.records is not None else None
-        if snapshot is not None and snapshot.users_content and upgrade.reaches(3, 6):
+        if snapshot is not None and snapshot.user_paths and upgrade.reaches(3, 6):
             yield replace(
-                _v2_content(snapshot.users_content, upgrade.commands), member=member.label, severity=Severity.CRITICAL
+                _describe_v2_content(snapshot.user_paths, upgrade.platform),
+                member=member.label,
+                severity=Severity.CRITICAL,
             )
 
 
 @upgrade_rule(
-    Code(
+    FindingCode(
         "upgrade.v2_requests",
         "critical",
         "The WAL contains v2 API requests written after the last raft snapshot. These requests crash the new etcd "
@@ -344,7 +350,7 @@ def v2_content_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
         "The WAL of each member (member/wal).",
     )
 )
-def v2_requests_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
+def v2_requests_before_upgrade(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
     """Report v2 requests in the WAL that would crash the target version.
 
     etcd 3.6 crashes on v2 requests other than its own internal requests. etcd 3.7.0 to 3.7.3 also crash on the internal
@@ -355,19 +361,20 @@ def v2_requests_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
         if member.records is None or not member.records.requests:
             continue
         request = member.records.requests[0]
-        if (upgrade.reaches(3, 6) and not request.is_own) or upgrade.ends_at_own_requests:
+        if (upgrade.reaches(3, 6) and not request.is_internal) or upgrade.crashes_on_internal_v2_requests:
             fatal_requests[member.label] = request
     if not fatal_requests:
         return
     first = next(iter(fatal_requests.values()))
     is_v2_enabled = any(member.settings is not None and serves_v2(member.settings) for member in upgrade.members)
-    renew = upgrade.commands.renew_raft_snapshots()
+    renew = upgrade.platform.force_raft_snapshot_hint()
     newer_release_hint = hint(
-        "Upgrade to etcd 3.7.4 or later instead, which skips these requests.", upgrade.commands.choose_release("3.7.4")
+        "Upgrade to etcd 3.7.4 or later instead, which skips these requests.",
+        upgrade.platform.select_version_hint("3.7.4"),
     )
 
     summary = (
-        f"etcd {upgrade.coming} would crash at startup because the WAL of {listing(fatal_requests)} contains v2 API "
+        f"etcd {upgrade.target} would crash at startup because the WAL of {comma_separated(fatal_requests)} contains v2 API "
         f"requests, such as {first}"
     )
     if first.method == "QGET":
@@ -383,20 +390,20 @@ def v2_requests_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
         steps.append("Before the upgrade, make each member write a new raft snapshot.")
     else:
         steps += [newer_release_hint, "Alternatively, make each member write a new raft snapshot before the upgrade."]
-    yield Found(
+    yield RuleMatch(
         summary,
         hint(
             *steps,
             renew,
             "Then run the check again:",
-            ShellCommand(f"etcd-dr upgrade check --to {upgrade.asked}"),
+            ShellCommand(f"etcd-dr upgrade check --to {upgrade.requested_version}"),
         ),
         evidence={label: f"{request} at index {request.index}" for label, request in fatal_requests.items()},
     )
 
 
 @upgrade_rule(
-    Code(
+    FindingCode(
         "upgrade.storage_version",
         "critical, warning",
         "The storage version of the database is newer than the member's etcd version. For example, a 3.7 snapshot "
@@ -406,28 +413,28 @@ def v2_requests_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
         "The `meta/storageVersion` record in each database.",
     )
 )
-def storage_version_before(upgrade: UpgradeSurvey) -> Iterator[Found]:
+def storage_version_before_upgrade(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
     for member in upgrade.members:
         database = member.records.database if member.records is not None else None
-        storage = minor_of(database.versions.storage) if database is not None else None
-        running = (member.running or upgrade.running).minor_line
+        storage = parse_minor(database.versions.storage) if database is not None else None
+        running = (member.running or upgrade.running).major_minor
         if storage is not None and storage > running:
-            yield Found(
-                f"the database has storage version {minor_text(storage)}, but the member runs etcd "
-                f"{minor_text(running)}"
+            yield RuleMatch(
+                f"the database has storage version {format_minor(storage)}, but the member runs etcd "
+                f"{format_minor(running)}"
                 + (
-                    f"; etcd {upgrade.coming} would fail to start on this database"
-                    if upgrade.coming.minor < storage
+                    f"; etcd {upgrade.target} would fail to start on this database"
+                    if upgrade.target.minor < storage
                     else ""
                 ),
                 hint(
-                    f"A snapshot from etcd {minor_text(storage)} was restored on this member. Take a snapshot now:",
+                    f"A snapshot from etcd {format_minor(storage)} was restored on this member. Take a snapshot now:",
                     ShellCommand("etcd-dr snapshot save"),
-                    f"Then upgrade directly to the latest {minor_text(storage)} release. Intermediate minor versions "
+                    f"Then upgrade directly to the latest {format_minor(storage)} release. Intermediate minor versions "
                     "cannot start on this database. Before you upgrade, run:",
-                    ShellCommand(f"etcd-dr upgrade check --to {minor_text(storage)}"),
+                    ShellCommand(f"etcd-dr upgrade check --to {format_minor(storage)}"),
                 ),
                 member=member.label,
-                evidence={"storage": minor_text(storage), "running": minor_text(running)},
-                severity=Severity.CRITICAL if upgrade.coming.minor < storage else Severity.WARNING,
+                evidence={"storage": format_minor(storage), "running": format_minor(running)},
+                severity=Severity.CRITICAL if upgrade.target.minor < storage else Severity.WARNING,
             )

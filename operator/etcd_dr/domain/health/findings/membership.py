@@ -6,31 +6,31 @@ from collections.abc import Iterator
 from datetime import datetime
 from urllib.parse import urlsplit
 
-from etcd_dr.domain.cluster import Member, MemberList, MemberStatus, id_text
-from etcd_dr.domain.findings import Code, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.cluster import Member, MemberList, MemberStatus, format_etcd_id
+from etcd_dr.domain.findings import FindingCode, Severity
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
-from etcd_dr.domain.health.faults import FAULTS, sought_in_vain, told
+from etcd_dr.domain.health.faults import FAULTS, describe_fault, stale_peer_urls
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import Found, listing
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.log_causes import Cause
-from etcd_dr.domain.health.report import OUT_OF_REACH
+from etcd_dr.domain.health.report import LOCAL_ONLY_URL_MESSAGE
 from etcd_dr.domain.members.observation import EndpointObservation
-from etcd_dr.domain.members.urls import same_place
+from etcd_dr.domain.members.urls import same_host_port
 from etcd_dr.domain.nodes.etcd import parse_flags
-from etcd_dr.domain.nodes.platforms import talosctl, wipe_etcd
+from etcd_dr.domain.nodes.platforms import talosctl, wipe_etcd_command
 from etcd_dr.domain.nodes.report import NodeReport
-from etcd_dr.domain.nodes.talos import TalosReport, items, mapping
-from etcd_dr.domain.stored_membership import VoteWitness
-from etcd_dr.domain.text import count, for_count
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.nodes.talos import TalosReport, items_or_empty, mapping_or_empty
+from etcd_dr.domain.stored_membership import RoleEvidence
+from etcd_dr.domain.text import format_count, singular_or_plural
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint
 
-_OFF = ("0", "f", "false")  # The values that Go's strconv.ParseBool treats as false, in lowercase.
+_FALSE_VALUES = ("0", "f", "false")  # The values that Go's strconv.ParseBool treats as false, in lowercase.
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "member.forces_new_cluster",
         "warning",
         "A member still runs with --force-new-cluster from an earlier recovery. Its next restart removes "
@@ -38,14 +38,14 @@ _OFF = ("0", "f", "false")  # The values that Go's strconv.ParseBool treats as f
         "Remove the flag now. `etcd-dr doctor` shows the file and the line.",
     )
 )
-def forces_new_cluster(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
+def forces_new_cluster(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[RuleMatch]:
     flags = parse_flags(endpoint.http.command_line.value or ())
-    if flags.get("force-new-cluster", "0").lower() not in _OFF:
-        yield Found(
+    if flags.get("force-new-cluster", "0").lower() not in _FALSE_VALUES:
+        yield RuleMatch(
             "the member was started with --force-new-cluster, so its next restart would remove all other members "
             "from the cluster",
             hint(
-                f"Remove the flag now, while the cluster is still healthy. Edit {check.commands.settings}.",
+                f"Remove the flag now, while the cluster is still healthy. Edit {check.commands.settings_location}.",
                 "To find where the flag is set, run:",
                 ShellCommand("etcd-dr doctor"),
             ),
@@ -54,23 +54,23 @@ def forces_new_cluster(check: ClusterRound, endpoint: EndpointObservation, _: Me
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "members.lists_differ",
         "warning",
         "A member reports a different member list than the most up-to-date member.",
         "Wait a few seconds. If the problem persists, the member is partitioned or was restored separately.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def lists_differ(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
-    reference = check.view.shown
+def lists_differ(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[RuleMatch]:
+    reference = check.view.reported_members
     member_list = endpoint.members.value
     if reference is None or member_list is None:
         return
-    actual = _rows(member_list)
-    expected = _rows(reference)
+    actual = _describe_members(member_list)
+    expected = _describe_members(reference)
     if actual.keys() != expected.keys():
-        yield Found(
+        yield RuleMatch(
             "this member reports a different member list than the most up-to-date member",
             hint(
                 "The member should catch up within seconds. If it does not, it is partitioned or was restored "
@@ -78,62 +78,64 @@ def lists_differ(check: ClusterRound, endpoint: EndpointObservation, _: MemberSt
                 ShellCommand(check.commands.etcdctl(endpoint.endpoint, "member", "list", "-w", "table")),
             ),
             evidence={
-                "only_here": listing(text for row, text in actual.items() if row not in expected),
-                "missing_here": listing(text for row, text in expected.items() if row not in actual),
+                "only_here": comma_separated(text for row, text in actual.items() if row not in expected),
+                "missing_here": comma_separated(text for row, text in expected.items() if row not in actual),
                 "compared_with": check.view.members_from,
             },
         )
 
 
-def _rows(members: MemberList) -> dict[tuple[int, bool, tuple[str, ...]], str]:
+def _describe_members(members: MemberList) -> dict[tuple[int, bool, tuple[str, ...]], str]:
     """Return a description of each member, keyed by the fields that must match across member lists."""
     return {
         (member.id, member.is_learner, tuple(sorted(member.peer_urls))): (
-            f"{member.label} ({'learner' if member.is_learner else 'voter'}, {listing(member.peer_urls)})"
+            f"{member.label} ({'learner' if member.is_learner else 'voter'}, {comma_separated(member.peer_urls)})"
         )
         for member in members.members
     }
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "member.never_started",
         "warning",
         "A member was added but never started. If it is a voting member, it still counts toward quorum.",
         "Start the member or remove it.",
     )
 )
-def never_started(check: ClusterRound) -> Iterator[Found]:
+def never_started(check: ClusterCheck) -> Iterator[RuleMatch]:
     for row in check.view.listed:
         if not row.has_started:
-            yield Found(
+            yield RuleMatch(
                 "the member was added but never started"
                 + ("" if row.member.is_learner else ", and it still counts toward quorum"),
-                _start_or_remove(check, row.member),
+                _start_or_remove_hint(check, row.member),
                 member=row.label,
-                evidence={"peer_urls": listing(row.member.peer_urls), "is_learner": row.member.is_learner},
+                evidence={"peer_urls": comma_separated(row.member.peer_urls), "is_learner": row.member.is_learner},
             )
 
 
-def _start_or_remove(check: ClusterRound, member: Member) -> str:
+def _start_or_remove_hint(check: ClusterCheck, member: Member) -> str:
     """Return a hint for a member that was added but never started. Removing the member requires quorum.
 
     Members must join one at a time. A joining member queries its peers' versions without a timeout before it serves
     peer requests, so two members that start together deadlock (server/etcdserver/cluster_util.go,
     getDowngradeEnabledFromRemotePeers).
     """
-    start = f"Start the member at {listing(member.peer_urls)} with --initial-cluster-state=existing."
+    start = f"Start the member at {comma_separated(member.peer_urls)} with --initial-cluster-state=existing."
     if sum(not row.has_started for row in check.view.listed) > 1:
         start += (
             " Wait until this member serves requests before you start the next member. Members that join "
             "simultaneously block each other."
         )
-    if check.quorum.verdict.is_held:
+    if check.quorum.verdict.has_quorum:
         return hint(
-            start, "Alternatively, remove the member:", ShellCommand(check.commands.remove_member(id_text(member.id)))
+            start,
+            "Alternatively, remove the member:",
+            ShellCommand(check.commands.remove_member(format_etcd_id(member.id))),
         )
     potential_voters = [
-        row for row in check.view.listed if not row.member.is_learner and (row.seen or not row.has_started)
+        row for row in check.view.listed if not row.member.is_learner and (row.observation or not row.has_started)
     ]
     if member.is_learner or len(potential_voters) < (check.quorum.needed or 0):
         return hint(
@@ -149,17 +151,17 @@ def _start_or_remove(check: ClusterRound, member: Member) -> str:
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "member.not_listed",
         "warning",
         "A member was removed from the cluster, but its process is still running.",
         "Stop the process and move its data directory aside.",
     )
 )
-def not_listed(check: ClusterRound) -> Iterator[Found]:
+def not_listed(check: ClusterCheck) -> Iterator[RuleMatch]:
     for endpoint, status in check.view.statuses:
         if check.view.members is not None and check.view.members.by_id(status.member_id) is None:
-            yield Found(
+            yield RuleMatch(
                 "the member was removed from the cluster, but its process is still running",
                 hint(
                     "Stop the process and move its data directory aside. To show the current member list, run:",
@@ -170,26 +172,26 @@ def not_listed(check: ClusterRound) -> Iterator[Found]:
                     ),
                 ),
                 member=endpoint.endpoint,
-                evidence={"member_id": id_text(status.member_id), "compared_with": check.view.members_from},
+                evidence={"member_id": format_etcd_id(status.member_id), "compared_with": check.view.members_from},
             )
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "member.learner",
         "info",
         "A member is a learner and does not vote.",
         "Promote the learner after it has caught up.",
     ),
-    Code(
+    FindingCode(
         "member.learner_stuck",
         "warning",
         "A member has been a learner for 15 minutes or longer.",
         "Promote the learner, or find out why it does not catch up.",
     ),
 )
-def learner(check: ClusterRound) -> Iterator[Found]:
-    readings = [metrics for endpoint in check.view.answering if (metrics := endpoint.http.metrics.value) is not None]
+def learner(check: ClusterCheck) -> Iterator[RuleMatch]:
+    readings = [metrics for endpoint in check.view.reachable if (metrics := endpoint.http.metrics.value) is not None]
     disputed = {dispute.member.id for dispute in check.view.disputed}
     max_applied_index = max((status.raft_applied_index for _, status in check.view.statuses), default=0)
     for row in check.view.listed:
@@ -198,14 +200,14 @@ def learner(check: ClusterRound) -> Iterator[Found]:
         since = _learner_since(check, row.member.id)
         waited_seconds = (check.now - since).total_seconds()
         is_stuck = waited_seconds >= check.thresholds.learner_stuck_seconds
-        yield Found(
-            f"the member has been a learner for {count(round(waited_seconds / 60), 'minute')}"
+        yield RuleMatch(
+            f"the member has been a learner for {format_count(round(waited_seconds / 60), 'minute')}"
             if is_stuck
             else "the member is a learner and does not vote",
-            check.commands.promote(id_text(row.member.id)),
+            check.commands.promote_hint(format_etcd_id(row.member.id)),
             member=row.label,
             evidence={
-                "learner_since": exact_time_document(since),
+                "learner_since": format_rfc3339_exact(since),
                 "entries_behind": max_applied_index - row.status.raft_applied_index if row.status else None,
                 "promote_failures": max(
                     (sum(metrics.learner_promote_failures.values()) for metrics in readings), default=0.0
@@ -216,43 +218,43 @@ def learner(check: ClusterRound) -> Iterator[Found]:
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "member.never_votes",
         "warning",
         "A learner is incorrectly listed as a voting member because its address was changed before promotion.",
         "The member can no longer be promoted. Remove it, move its data directory aside, and add it again.",
         "The member list, compared with the member's metrics and with the raft configuration in the databases.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def never_votes(check: ClusterRound) -> Iterator[Found]:
+def never_votes(check: ClusterCheck) -> Iterator[RuleMatch]:
     for dispute in check.view.disputed:
-        if dispute.never_votes:
-            member_id = id_text(dispute.member.id)
+        if dispute.is_actually_learner:
+            member_id = format_etcd_id(dispute.member.id)
             remedy = hint("Restore quorum first. List the recovery methods:", ShellCommand("etcd-dr recover assess"))
-            if check.quorum.verdict.is_held:
-                manual_steps = hint(ShellCommand(check.commands.remove_member(member_id)), check.commands.join_anew())
+            if check.quorum.verdict.has_quorum:
+                manual_steps = hint(ShellCommand(check.commands.remove_member(member_id)), check.commands.rejoin_hint())
                 remedy = hint(
                     "Plan a recovery to replace the member:",
                     ShellCommand("etcd-dr recover plan"),
                     "To replace it manually instead, remove it by ID and then add it again:",
                     manual_steps,
                 )
-            yield Found(
-                f"the member is listed as a voting member but never votes: {_WITNESSES[dispute.witness]}",
+            yield RuleMatch(
+                f"the member is listed as a voting member but never votes: {_WITNESS_DESCRIPTIONS[dispute.evidence]}",
                 hint("The member can no longer be promoted and does not count toward quorum.", remedy),
                 member=dispute.member.label,
-                evidence={"member_id": member_id, "member_list": "voter", dispute.witness.value: "learner"},
+                evidence={"member_id": member_id, "member_list": "voter", dispute.evidence.value: "learner"},
             )
 
 
-_WITNESSES = {
-    VoteWitness.METRICS: "its etcd_server_is_learner metric shows that it is a learner",
-    VoteWitness.DATABASE: "the stored raft configuration lists it as a learner",
+_WITNESS_DESCRIPTIONS = {
+    RoleEvidence.METRICS: "its etcd_server_is_learner metric shows that it is a learner",
+    RoleEvidence.DATABASE: "the stored raft configuration lists it as a learner",
 }
 
 
-def _learner_since(check: ClusterRound, member_id: int) -> datetime:
+def _learner_since(check: ClusterCheck, member_id: int) -> datetime:
     """Return the time of the earliest health check since which the member has continuously been a learner."""
     since = check.now
     for earlier in reversed(check.history):
@@ -266,7 +268,7 @@ def _learner_since(check: ClusterRound, member_id: int) -> datetime:
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "member.unwatched",
         "warning, info",
         "A member has no configured endpoint. The severity is `info` if the member is reachable "
@@ -274,19 +276,21 @@ def _learner_since(check: ClusterRound, member_id: int) -> datetime:
         "Add the member's client URL to `etcd.endpoints`, or run the check on the member's host.",
     )
 )
-def unwatched(check: ClusterRound) -> Iterator[Found]:
-    out_of_reach = [row for row in check.view.listed if row.is_out_of_reach and row.has_started]
+def unmonitored(check: ClusterCheck) -> Iterator[RuleMatch]:
+    out_of_reach = [row for row in check.view.listed if row.is_loopback_only and row.has_started]
     if out_of_reach:
-        yield Found(
-            f"{listing(sorted(row.label for row in out_of_reach))}: {OUT_OF_REACH}",
+        yield RuleMatch(
+            f"{comma_separated(sorted(row.label for row in out_of_reach))}: {LOCAL_ONLY_URL_MESSAGE}",
             hint("To check these members, run this command on each member's host:", ShellCommand("etcd-dr health")),
-            evidence={"client_urls": listing({url: None for row in out_of_reach for url in row.member.client_urls})},
+            evidence={
+                "client_urls": comma_separated({url: None for row in out_of_reach for url in row.member.client_urls})
+            },
             severity=Severity.INFO,
         )
     for row in check.view.listed:
-        if row.seen is None and not row.tried and row.has_started and row not in out_of_reach:
-            urls = listing(row.member.client_urls)
-            yield Found(
+        if row.observation is None and not row.failed_endpoints and row.has_started and row not in out_of_reach:
+            urls = comma_separated(row.member.client_urls)
+            yield RuleMatch(
                 "the member is not monitored because its endpoint was not queried",
                 f"Add the member's client URL to etcd.endpoints ({urls or 'the member does not advertise one'}).",
                 member=row.label,
@@ -295,7 +299,7 @@ def unwatched(check: ClusterRound) -> Iterator[Found]:
 
 
 @rule.hosts(
-    Code(
+    FindingCode(
         "member.no_node",
         "warning",
         "A member has no matching node but still counts toward quorum.",
@@ -303,7 +307,7 @@ def unwatched(check: ClusterRound) -> Iterator[Found]:
         "The member list, compared with each node's member ID, peer URLs and name.",
     )
 )
-def members_without_nodes(observation: HostsObservation) -> Iterator[Found]:
+def members_without_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
     if any(node.etcd is None for node in observation.nodes):
         return  # The member may run on a node that could not be inspected.
 
@@ -320,7 +324,7 @@ def members_without_nodes(observation: HostsObservation) -> Iterator[Found]:
             explained_ids |= {record.id for record in stored.misrecorded() if record.is_removed}
 
     for member in observation.members:
-        member_id = id_text(member.id)
+        member_id = format_etcd_id(member.id)
         if member.id not in explained_ids and not any(f"({member_id})" in names for names in stale_members):
             vote = (
                 "The member is a learner and does not vote yet"
@@ -337,16 +341,16 @@ def members_without_nodes(observation: HostsObservation) -> Iterator[Found]:
                     "without quorum. List the recovery methods:",
                     ShellCommand("etcd-dr recover assess"),
                 )
-            yield Found(
+            yield RuleMatch(
                 f"member {member.label} ({member_id}) does not run on any of the inspected nodes",
                 hint(f"{vote}. If its node exists, add the node to control_plane.nodes.", remedy),
                 member=member.label,
-                evidence={"peer_urls": listing(member.peer_urls), "is_learner": member.is_learner},
+                evidence={"peer_urls": comma_separated(member.peer_urls), "is_learner": member.is_learner},
             )
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "node.no_member",
         "warning",
         "A node runs an etcd instance that is not a cluster member.",
@@ -354,7 +358,7 @@ def members_without_nodes(observation: HostsObservation) -> Iterator[Found]:
         "The member list, compared with each node's member ID, peer URLs and name.",
     )
 )
-def node_without_member(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def node_without_member(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     if (
         not observation.members
         or node.etcd is None
@@ -363,7 +367,7 @@ def node_without_member(observation: HostsObservation, node: NodeReport) -> Iter
     ):
         return
     has_data = node.data is not None and not node.data.is_empty
-    yield Found(
+    yield RuleMatch(
         f"etcd on this node ({node.etcd.member_name}) is not a cluster member"
         + (", and its data directory belongs to a removed member" if has_data else ""),
         hint(
@@ -372,14 +376,14 @@ def node_without_member(observation: HostsObservation, node: NodeReport) -> Iter
             "The old data must be moved aside first. The plan includes that step." if has_data else "",
         ),
         evidence={
-            "peer_urls": listing(node.etcd.urls("initial-advertise-peer-urls")) or None,
-            "member_id": id_text(node.data.member_id) if node.data and node.data.member_id else None,
+            "peer_urls": comma_separated(node.etcd.urls("initial-advertise-peer-urls")) or None,
+            "member_id": format_etcd_id(node.data.member_id) if node.data and node.data.member_id else None,
         },
     )
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "talos.nodes_unseen",
         "info",
         "`etcd-dr doctor` shows only some of the control-plane nodes.",
@@ -387,28 +391,28 @@ def node_without_member(observation: HostsObservation, node: NodeReport) -> Iter
         "The member list, compared with the inspected nodes.",
     )
 )
-def nodes_unseen(observation: TalosObservation) -> Iterator[Found]:
+def uninspected_nodes(observation: TalosObservation) -> Iterator[RuleMatch]:
     uninspected = [member for member in observation.membership if observation.node_of(member) is None]
-    if not observation.is_whole or not uninspected or not observation.answering:
+    if not observation.is_complete or not uninspected or not observation.reachable:
         return
     inspected_hosts = [node.host for node in observation.nodes]
     hosts = [urlsplit(url).hostname or "" for member in uninspected for url in member.peer_urls[:1]]
-    yield Found(
+    yield RuleMatch(
         (
-            f"{len(uninspected)} of {count(len(observation.membership), 'member')} "
-            f"{for_count(len(uninspected), 'runs on a node that was', 'run on nodes that were')} not inspected: "
+            f"{len(uninspected)} of {format_count(len(observation.membership), 'member')} "
+            f"{singular_or_plural(len(uninspected), 'runs on a node that was', 'run on nodes that were')} not inspected: "
         )
-        + listing(map(_label_of, uninspected)),
+        + comma_separated(map(_format_member, uninspected)),
         hint(
             "Specify every control-plane node by its own address:",
             ShellCommand(f"etcd-dr doctor --nodes {','.join(dict.fromkeys([*inspected_hosts, *hosts]))}"),
         ),
-        evidence={"looked_at": listing(inspected_hosts)},
+        evidence={"looked_at": comma_separated(inspected_hosts)},
     )
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "etcd.member_count",
         "warning",
         "The cluster has more than five members. An even number of members is reported as `quorum.even_voters`.",
@@ -416,10 +420,10 @@ def nodes_unseen(observation: TalosObservation) -> Iterator[Found]:
         "EtcdMemberList.",
     )
 )
-def member_count(observation: TalosObservation) -> Iterator[Found]:
+def member_count(observation: TalosObservation) -> Iterator[RuleMatch]:
     voters = sum(not member.is_learner for member in observation.membership)
     if observation.has_quorum is not False and voters > 5 and voters % 2:
-        yield Found(
+        yield RuleMatch(
             f"the cluster has {voters} voting members, so every write waits for {voters // 2 + 1} of them",
             hint(
                 "Run three or five control-plane nodes. To remove and wipe a node, run:",
@@ -430,7 +434,7 @@ def member_count(observation: TalosObservation) -> Iterator[Found]:
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "etcd.ghost",
         "warning",
         "A member has no matching node but still counts toward quorum.",
@@ -438,21 +442,21 @@ def member_count(observation: TalosObservation) -> Iterator[Found]:
         "The peer URLs, compared with the addresses from cluster discovery.",
     )
 )
-def ghosts(observation: TalosObservation) -> Iterator[Found]:
+def talos_members_without_nodes(observation: TalosObservation) -> Iterator[RuleMatch]:
     """Report members whose address matches no control plane node, usually because a node was replaced or moved."""
-    discovered = [mapping(row.spec) for node in observation.nodes for row in node.cluster_members.value or ()]
+    discovered = [mapping_or_empty(row.spec) for node in observation.nodes for row in node.cluster_members.value or ()]
     if not discovered:
         return
     node_addresses = {node.host for node in observation.control_planes}
     for spec in discovered:
         if spec.get("machineType") != "worker":
-            node_addresses.update(map(str, items(spec.get("addresses"))))
-    reachable_host = next((node.host for node in observation.answering if node.status.is_known), "NODE")
+            node_addresses.update(map(str, items_or_empty(spec.get("addresses"))))
+    reachable_host = next((node.host for node in observation.reachable if node.status.is_known), "NODE")
     for member in observation.membership:
         hosts = {urlsplit(url).hostname for url in member.peer_urls}
         if hosts and not hosts & node_addresses:
-            yield Found(
-                f"member {_label_of(member)} does not run on any control-plane node",
+            yield RuleMatch(
+                f"member {_format_member(member)} does not run on any control-plane node",
                 hint(
                     "Restore quorum first, because members cannot be removed without quorum. List the recovery "
                     "methods:",
@@ -461,15 +465,15 @@ def ghosts(observation: TalosObservation) -> Iterator[Found]:
                 if observation.has_quorum is False
                 else hint(
                     "If the member's node is permanently gone, remove the member by ID:",
-                    ShellCommand(talosctl(reachable_host, "etcd", "remove-member", id_text(member.id))),
+                    ShellCommand(talosctl(reachable_host, "etcd", "remove-member", format_etcd_id(member.id))),
                 ),
-                evidence={"peer_urls": listing(member.peer_urls)},
-                about=id_text(member.id),
+                evidence={"peer_urls": comma_separated(member.peer_urls)},
+                about=format_etcd_id(member.id),
             )
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "etcd.learner",
         "info, warning",
         'The third control-plane node fails to join, or etcd reports "rpc not supported for learner" or "too many '
@@ -480,13 +484,13 @@ def ghosts(observation: TalosObservation) -> Iterator[Found]:
         "The learners in EtcdMemberList, and how long their etcd service has been running.",
     )
 )
-def talos_learner(observation: TalosObservation) -> Iterator[Found]:
+def talos_learner(observation: TalosObservation) -> Iterator[RuleMatch]:
     """Report learners on Talos.
 
     Talos tries to promote a learner only for the first ten minutes after it joins (siderolabs/talos#13710).
     """
     voter = next(
-        (node.host for node in observation.answering if node.status.value and not node.status.value.is_learner), "VOTER"
+        (node.host for node in observation.reachable if node.status.value and not node.status.value.is_learner), "VOTER"
     )
     for member in observation.membership:
         if not member.is_learner:
@@ -503,25 +507,28 @@ def talos_learner(observation: TalosObservation) -> Iterator[Found]:
             ShellCommand("etcd-dr doctor"),
         )
         if is_stuck:
-            remove = talosctl(voter, "etcd", "remove-member", id_text(member.id))
-            wipe = wipe_etcd(node.host, node.wipe_labels) if node else wipe_etcd("NODE")
+            remove = talosctl(voter, "etcd", "remove-member", format_etcd_id(member.id))
+            wipe = wipe_etcd_command(node.host, node.wipe_labels) if node else wipe_etcd_command("NODE")
             next_step = hint(
                 "Talos will no longer promote this learner. Remove the member, then wipe the etcd data on its node:",
                 ShellCommand(f"{remove} && {wipe}"),
             )
-        duration_text = f" for {count(round(minutes), 'minute')}" if minutes is not None else ""
-        yield Found(
-            f"{_label_of(member)} {'has been' if duration_text else 'is'} a learner{duration_text}",
+        duration_text = f" for {format_count(round(minutes), 'minute')}" if minutes is not None else ""
+        yield RuleMatch(
+            f"{_format_member(member)} {'has been' if duration_text else 'is'} a learner{duration_text}",
             next_step,
             member=node.address if node else None,
-            evidence={"member_id": id_text(member.id), "minutes": round(minutes) if minutes is not None else None},
-            about=id_text(member.id),
+            evidence={
+                "member_id": format_etcd_id(member.id),
+                "minutes": round(minutes) if minutes is not None else None,
+            },
+            about=format_etcd_id(member.id),
             severity=Severity.WARNING if is_stuck else Severity.INFO,
         )
 
 
 @rule.host(*FAULTS[Cause.ADDRESS_CHANGED].codes)
-def host_readdressed(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def host_address_changed(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     """Report a node whose advertised peer URLs differ from the URLs registered in the cluster.
 
     etcd reads the flag only at bootstrap, so the mismatch is harmless as long as the peers can reach the member.
@@ -531,10 +538,10 @@ def host_readdressed(observation: HostsObservation, node: NodeReport) -> Iterato
     if node.etcd is None or not advertised_urls or (member is None and observation.members):
         return
     listed = member.peer_urls if member is not None else None
-    outdated_urls = sought_in_vain(node.etcd, node.data, listed=listed, addresses=node.addresses)
+    outdated_urls = stale_peer_urls(node.etcd, node.data, listed=listed, addresses=node.addresses)
     registered_urls = listed or outdated_urls
     if not registered_urls or any(
-        same_place(advertised, registered) for advertised in advertised_urls for registered in registered_urls
+        same_host_port(advertised, registered) for advertised in advertised_urls for registered in registered_urls
     ):
         return
     is_unreachable = bool(outdated_urls) or any(
@@ -551,14 +558,19 @@ def host_readdressed(observation: HostsObservation, node: NodeReport) -> Iterato
         severity = Severity.WARNING
 
     command = node.command("ip -brief address")
-    yield Found(
-        *told(Cause.ADDRESS_CHANGED, known=listing(registered_urls), own=listing(advertised_urls), look=command),
+    yield RuleMatch(
+        *describe_fault(
+            Cause.ADDRESS_CHANGED,
+            known=comma_separated(registered_urls),
+            own=comma_separated(advertised_urls),
+            look=command,
+        ),
         severity=severity,
     )
 
 
 @rule.talos_node(*FAULTS[Cause.ADDRESS_CHANGED].codes)
-def readdressed(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def talos_address_changed(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     """Report a Talos node whose addresses differ from its member's peer URLs.
 
     Peer URLs cannot be changed without quorum (siderolabs/talos#12720, #9075).
@@ -567,16 +579,16 @@ def readdressed(observation: TalosObservation, node: TalosReport) -> Iterator[Fo
     addresses = set(node.advertised_addresses)
     member = next((member for member in observation.membership if status and member.id == status.member_id), None)
     if addresses and member is not None and not addresses & {urlsplit(url).hostname for url in member.peer_urls}:
-        yield Found(
+        yield RuleMatch(
             "the node's addresses do not match the peer URLs of its etcd member",
-            FAULTS[Cause.ADDRESS_CHANGED].on_talos,
-            evidence={"advertised": listing(sorted(addresses)), "peer_urls": listing(member.peer_urls)},
+            FAULTS[Cause.ADDRESS_CHANGED].talos_next_step,
+            evidence={"advertised": comma_separated(sorted(addresses)), "peer_urls": comma_separated(member.peer_urls)},
         )
 
 
-def _label_of(member: Member) -> str:
+def _format_member(member: Member) -> str:
     """Return the member's name and ID.
 
     The ID is needed to remove the member, and the name may be empty after a reboot.
     """
-    return f"{member.name or 'unnamed'} ({id_text(member.id)})"
+    return f"{member.name or 'unnamed'} ({format_etcd_id(member.id)})"

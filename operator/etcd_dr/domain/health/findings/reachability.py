@@ -10,19 +10,19 @@ from typing import Any, NamedTuple
 from urllib.parse import urlsplit
 
 from etcd_dr.domain.cluster import MemberStatus
-from etcd_dr.domain.findings import Code, EvidenceValue, Finding, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.findings import EvidenceValue, Finding, FindingCode, Severity
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.disk import HOW_IT_IS_NOW, latency
-from etcd_dr.domain.health.findings.rule import Found, listing
+from etcd_dr.domain.health.findings.disk import MEASURE_AGAIN_HINT, measure_latency
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.members.cluster_view import NO_LEADER, local_faults
-from etcd_dr.domain.members.observation import Answer, EndpointObservation, Histogram, MemberMetrics, increase
-from etcd_dr.domain.nodes.platforms import Platform, show_certificate
+from etcd_dr.domain.members.observation import EndpointObservation, Histogram, MemberMetrics, ProbeResult, increase
+from etcd_dr.domain.nodes.platforms import Platform, show_certificate_command
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import TalosReport
-from etcd_dr.domain.text import count, for_count
-from etcd_dr.domain.timestamps import exact_time_document
+from etcd_dr.domain.text import format_count, singular_or_plural
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.errors import AccessDenied, Failure, MemberTimeout, NodeDenied, TlsRefused
 from etcd_dr.hints import ShellCommand, hint
 
@@ -30,7 +30,7 @@ _PEER_MIN_SAMPLES = 20
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "access.local_fault",
         "unknown",
         "A local problem, such as an unusable file or a client certificate that is expired or not yet valid, "
@@ -38,10 +38,10 @@ _PEER_MIN_SAMPLES = 20
         "Fix the file that is listed in the finding.",
     )
 )
-def local_fault(check: ClusterRound) -> Iterator[Found]:
+def local_fault(check: ClusterCheck) -> Iterator[RuleMatch]:
     faults = local_faults(check.observation)
     for failure in dict.fromkeys(faults.values()):
-        yield Found(
+        yield RuleMatch(
             f"cannot query the members because of a problem on this machine: {failure.message}",
             failure.next_step
             or hint(
@@ -50,48 +50,57 @@ def local_fault(check: ClusterRound) -> Iterator[Found]:
             ),
             evidence={
                 "error_code": failure.code,
-                "endpoints": listing(endpoint for endpoint, fault in faults.items() if fault == failure),
+                "endpoints": comma_separated(endpoint for endpoint, fault in faults.items() if fault == failure),
             },
             about=failure.message,
         )
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "member.unreachable",
         "warning",
         "A listed member does not respond or rejects the connection.",
         "Check `error_code` for the cause. If the member is stopped, start it. If it hangs, check its host. If it "
         "rejects the connection, compare the certificates. If it is only waiting for quorum, no action is needed.",
     ),
-    Code(
+    FindingCode(
         "endpoint.unreachable",
         "warning",
         "An endpoint that belongs to no known member does not respond or rejects the connection.",
         "Start the member, or remove the endpoint from the configuration.",
     ),
 )
-def unreachable(check: ClusterRound) -> Iterator[Found]:
+def unreachable(check: ClusterCheck) -> Iterator[RuleMatch]:
     local_failures = local_faults(check.observation)
     for row in check.view.listed:
         # Users are replicated across the cluster, so a learner that rejects valid credentials has not caught up yet.
         is_catching_up = row.member.is_learner and any(
-            endpoint.status.failure_code == AccessDenied.code for endpoint in row.tried
+            endpoint.status.failure_code == AccessDenied.code for endpoint in row.failed_endpoints
         )
-        if row.seen is None and row.tried and not is_catching_up and row.tried[0].endpoint not in local_failures:
-            yield _silent(check, row.tried[0], code="member.unreachable", label=row.label, member_id=row.member.id)
-    for endpoint in check.view.unlisted_silent:
+        if (
+            row.observation is None
+            and row.failed_endpoints
+            and not is_catching_up
+            and row.failed_endpoints[0].endpoint not in local_failures
+        ):
+            yield _describe_unreachable(
+                check, row.failed_endpoints[0], code="member.unreachable", label=row.label, member_id=row.member.id
+            )
+    for endpoint in check.view.unlisted_unreachable:
         if endpoint.endpoint not in local_failures:
-            yield _silent(check, endpoint, code="endpoint.unreachable", label=endpoint.endpoint, member_id=None)
+            yield _describe_unreachable(
+                check, endpoint, code="endpoint.unreachable", label=endpoint.endpoint, member_id=None
+            )
 
 
-def _silent(
-    check: ClusterRound, endpoint: EndpointObservation, *, code: str, label: str, member_id: int | None
-) -> Found:
+def _describe_unreachable(
+    check: ClusterCheck, endpoint: EndpointObservation, *, code: str, label: str, member_id: int | None
+) -> RuleMatch:
     failure = endpoint.status.failure or Failure("etcd", "the endpoint was not queried")
     certificate = endpoint.http.certificate.value
     health = endpoint.http.health.value
-    readings = [(other, other.http.metrics.value) for other in check.view.answering]
+    readings = [(other, other.http.metrics.value) for other in check.view.reachable]
     peers = [
         check.view.label_of(other)
         for other, metrics in readings
@@ -100,13 +109,13 @@ def _silent(
     evidence: dict[str, EvidenceValue] = {"endpoint": endpoint.endpoint, "error_code": failure.code}
     if endpoint.http.clock.is_known:
         evidence["http"] = "answers"
-    if connected_peers := listing(peers):
+    if connected_peers := comma_separated(peers):
         evidence["stream_from"] = connected_peers
     if certificate is not None:
-        evidence["certificate_not_after"] = exact_time_document(certificate.not_after)
+        evidence["certificate_not_after"] = format_rfc3339_exact(certificate.not_after)
 
     if health is not None and NO_LEADER in health.reason:
-        return Found(
+        return RuleMatch(
             "the member is running, but cannot authenticate clients until the cluster has quorum",
             hint(
                 "You do not need to repair this member. Bring the other members back online. To check each member's "
@@ -117,26 +126,30 @@ def _silent(
             evidence=evidence | {"reason": NO_LEADER},
             code=code,
         )
-    next_step = _what_to_do(failure, endpoint.endpoint, check.commands)
-    if member_id is not None and failure.code == MemberTimeout.code and (fault := _peer_fault(check, member_id)):
+    next_step = _unreachable_hint(failure, endpoint.endpoint, check.commands)
+    if (
+        member_id is not None
+        and failure.code == MemberTimeout.code
+        and (fault := _peer_certificate_problem(check, member_id))
+    ):
         evidence["peer_certificate"] = fault
         next_step = (
             f"The member's peer certificate {fault}, so the member cannot connect to its peers. It will not respond "
             "to clients until it is connected. Reissue the certificate from the CA in --peer-trusted-ca-file. See "
             "`etcd-dr docs runbooks/certificates`."
         )
-    if member_id is None and check.view.listed and all(row.seen for row in check.view.listed):
+    if member_id is None and check.view.listed and all(row.observation for row in check.view.listed):
         next_step = hint(
             "All cluster members respond at other URLs. Remove this endpoint from etcd.endpoints. To re-add a "
             "removed member at this endpoint, start with:",
             ShellCommand("etcd-dr recover assess"),
         )
-    return Found(
+    return RuleMatch(
         f"etcd {failure.what_it_does}: {failure.message}", next_step, member=label, evidence=evidence, code=code
     )
 
 
-def _peer_fault(check: ClusterRound, member_id: int) -> str:
+def _peer_certificate_problem(check: ClusterCheck, member_id: int) -> str:
     """Return why the other members would reject this member's peer certificate, or an empty string."""
     certificates = {
         peer.member_id: peer.certificate.value for peer in check.observation.peer_certificates if peer.certificate.value
@@ -154,14 +167,14 @@ def _peer_fault(check: ClusterRound, member_id: int) -> str:
     return ""
 
 
-def _what_to_do(failure: Failure, endpoint: str, commands: Platform) -> str:
+def _unreachable_hint(failure: Failure, endpoint: str, commands: Platform) -> str:
     host = urlsplit(endpoint).hostname or endpoint
-    inspect_command = commands.see_the_process(endpoint)
+    inspect_command = commands.process_status_commands(endpoint)
     rejection_hints = {
         TlsRefused.code: hint(
             "Check that the configured CA signed the member's certificate, and that the member trusts the client "
             "certificate. Show the member's certificate:",
-            ShellCommand(show_certificate(endpoint)),
+            ShellCommand(show_certificate_command(endpoint)),
         ),
         AccessDenied.code: hint(
             "Check the user name, the password and the user's roles:", ShellCommand("etcdctl user get NAME")
@@ -179,7 +192,7 @@ def _what_to_do(failure: Failure, endpoint: str, commands: Platform) -> str:
         )
     doctor_hint = (
         hint("To inspect the nodes from this machine, run:", ShellCommand("etcd-dr doctor"))
-        if commands.is_examined
+        if commands.supports_doctor
         else ""
     )
     return hint(
@@ -188,26 +201,28 @@ def _what_to_do(failure: Failure, endpoint: str, commands: Platform) -> str:
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "member.slow",
         "warning",
         "A status request or a linearizable read took 1 s or longer.",
         "Check the member's disk, CPU and network.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def slow(check: ClusterRound) -> Iterator[Found]:
+def slow_member(check: ClusterCheck) -> Iterator[RuleMatch]:
     limit = check.thresholds.slow_round_trip_seconds
     read_seconds = {
-        check.view.label_of(endpoint): max(_seconds(endpoint.quorum_read), default=0.0)
-        for endpoint in check.view.answering
+        check.view.label_of(endpoint): max(_response_times(endpoint.quorum_read), default=0.0)
+        for endpoint in check.view.reachable
     }
-    for endpoint in _slow_ones(check, limit):
+    for endpoint in _find_slow_members(check, limit):
         label = check.view.label_of(endpoint)
-        status_seconds = min(_seconds(endpoint.status, endpoint.status_again), default=0.0)
+        status_seconds = min(_response_times(endpoint.status, endpoint.status_again), default=0.0)
         response_seconds = max(status_seconds, read_seconds[label])
-        others = listing(other for other, seconds in read_seconds.items() if seconds >= limit and other != label)
-        yield Found(
+        others = comma_separated(
+            other for other, seconds in read_seconds.items() if seconds >= limit and other != label
+        )
+        yield RuleMatch(
             f"the member took {response_seconds:.1f} s to respond to a status or read request"
             if response_seconds >= limit
             else (
@@ -216,7 +231,7 @@ def slow(check: ClusterRound) -> Iterator[Found]:
             ),
             hint(
                 "Check the member's disk and CPU, and search its log for 'apply request took too long':",
-                ShellCommand(check.commands.see_the_process(endpoint.endpoint)),
+                ShellCommand(check.commands.process_status_commands(endpoint.endpoint)),
             ),
             member=label,
             evidence={
@@ -227,47 +242,47 @@ def slow(check: ClusterRound) -> Iterator[Found]:
         )
 
 
-def _slow_ones(check: ClusterRound, limit: float) -> list[EndpointObservation]:
+def _find_slow_members(check: ClusterCheck, limit: float) -> list[EndpointObservation]:
     """Return the members that are responsible for slow responses.
 
     A member serves status requests locally. Other requests involve the leader and a majority of the members, so the
     member that received a slow request is not necessarily the cause.
     """
-    responding = check.view.answering
+    responding = check.view.reachable
     locally_slow = [
         endpoint
         for endpoint in responding
-        if min(_seconds(endpoint.status, endpoint.status_again), default=0.0) >= limit
+        if min(_response_times(endpoint.status, endpoint.status_again), default=0.0) >= limit
     ]
     waiting = [
         endpoint
         for endpoint in responding
-        if any(seconds >= limit for seconds in _seconds(endpoint.quorum_read, endpoint.alarms))
+        if any(seconds >= limit for seconds in _response_times(endpoint.quorum_read, endpoint.alarms))
     ]
     leader = next((endpoint for endpoint, status in check.view.statuses if status.is_leader), None)
     is_explained = leader in locally_slow or len(responding) - len(locally_slow) < (check.quorum.needed or 0)
     unexplained = [endpoint for endpoint in waiting if endpoint not in locally_slow]
     if is_explained or not any(
-        seconds >= limit for endpoint in unexplained for seconds in _seconds(endpoint.quorum_read)
+        seconds >= limit for endpoint in unexplained for seconds in _response_times(endpoint.quorum_read)
     ):
         return locally_slow
     return locally_slow + ([leader] if leader is not None and len(unexplained) > 1 else unexplained)
 
 
-def _seconds(*results: Answer[Any]) -> list[float]:
+def _response_times(*results: ProbeResult[Any]) -> list[float]:
     return [result.seconds for result in results if result.is_known and result.seconds is not None]
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "member.not_ready",
         "warning",
         "The cluster has quorum, but a member's /health or /readyz endpoint reports a failure.",
         "Request `/readyz?verbose` from the member to see which check fails.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def not_ready(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
+def not_ready(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[RuleMatch]:
     """Report a member that is not ready although the cluster has quorum.
 
     Without quorum, no member is ready, and a single `quorum.*` finding covers all of them.
@@ -276,30 +291,30 @@ def not_ready(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatu
     ready = endpoint.http.ready.value
     failed = ready.failed if ready and not ready.is_passed else ()
     is_unhealthy = health is not None and not health.is_healthy and "ALARM" not in health.reason
-    if check.quorum.verdict.is_held and (is_unhealthy or set(failed) - {"non_learner"}):
-        yield Found(
+    if check.quorum.verdict.has_quorum and (is_unhealthy or set(failed) - {"non_learner"}):
+        yield RuleMatch(
             "the member reports that it is not ready",
             hint(
                 "Find out which readiness check fails. If the member uses TLS, add --cacert, --cert and --key:",
                 ShellCommand(f"curl {shlex.quote(f'{endpoint.endpoint}/readyz?verbose')}"),
             ),
-            evidence={"failed_checks": listing(failed), "reason": health.reason if health else ""},
+            evidence={"failed_checks": comma_separated(failed), "reason": health.reason if health else ""},
         )
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "access.denied",
         "warning",
         "A member denies a request because the etcd user lacks permission.",
         "Grant the root role to the user.",
     )
 )
-def denied(_: ClusterRound, endpoint: EndpointObservation, __: MemberStatus) -> Iterator[Found]:
+def access_denied(_: ClusterCheck, endpoint: EndpointObservation, __: MemberStatus) -> Iterator[RuleMatch]:
     requests = (("member list", endpoint.members), ("read", endpoint.quorum_read), ("alarms", endpoint.alarms))
-    denied_requests = listing(name for name, result in requests if result.failure_code == AccessDenied.code)
+    denied_requests = comma_separated(name for name, result in requests if result.failure_code == AccessDenied.code)
     if denied_requests:
-        yield Found(
+        yield RuleMatch(
             f"the member denied permission for these requests: {denied_requests}",
             hint(
                 "Grant the root role to the user that etcd-dr connects as. Snapshots require that role:",
@@ -310,7 +325,7 @@ def denied(_: ClusterRound, endpoint: EndpointObservation, __: MemberStatus) -> 
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "metrics.unread",
         "info",
         "The members respond, but their /metrics endpoint could not be read. Checks that depend on "
@@ -318,7 +333,7 @@ def denied(_: ClusterRound, endpoint: EndpointObservation, __: MemberStatus) -> 
         "Run the check on the member's host, or set the metrics URL in `health.http_urls`.",
     )
 )
-def metrics_unread(check: ClusterRound) -> Iterator[Found]:
+def metrics_unreadable(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report members whose /metrics endpoint could not be read.
 
     etcd may serve metrics at a different address, often only on localhost (--listen-client-http-urls,
@@ -329,10 +344,10 @@ def metrics_unread(check: ClusterRound) -> Iterator[Found]:
         url = without_metrics[0].endpoint
         reports_quota = all(status.db_quota_bytes for _, status in check.view.statuses)
         metrics_url = f"http://{urlsplit(url).hostname}:2381"
-        yield Found(
+        yield RuleMatch(
             f"skipped the {'' if reports_quota else 'quota, '}disk and peer network checks, because /metrics is not "
-            f"readable at the client {for_count(len(without_metrics), 'URL', 'URLs')} of "
-            f"{listing(map(check.view.label_of, without_metrics))}",
+            f"readable at the client {singular_or_plural(len(without_metrics), 'URL', 'URLs')} of "
+            f"{comma_separated(map(check.view.label_of, without_metrics))}",
             hint(
                 "etcd serves metrics at the address in --listen-metrics-urls. Set that address in the "
                 f'configuration, for example `health.http_urls: {{"{url}": "{metrics_url}"}}`.',
@@ -343,7 +358,7 @@ def metrics_unread(check: ClusterRound) -> Iterator[Found]:
         )
 
 
-def with_places_of_pages(observation: HostsObservation, finding: Finding) -> Finding:
+def with_metrics_urls(observation: HostsObservation, finding: Finding) -> Finding:
     """Rewrite the hint of a `metrics.unread` finding to use the nodes' metrics URLs. Other findings are unchanged."""
     if finding.code != "metrics.unread":
         return finding
@@ -356,15 +371,15 @@ def with_places_of_pages(observation: HostsObservation, finding: Finding) -> Fin
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "peer.disconnected",
         "warning",
         "A member has no peer connection to another member, although both respond to etcd-dr.",
         "Check the network and the peer certificates between the two members.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def peer_disconnected(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
+def peer_disconnected(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[RuleMatch]:
     """Report a broken peer connection between two members that are both reachable from this machine."""
     metrics = endpoint.http.metrics.value
     if metrics is None:
@@ -373,8 +388,8 @@ def peer_disconnected(check: ClusterRound, endpoint: EndpointObservation, _: Mem
     for peer in sorted(inactive_peers & {status.member_id for _, status in check.view.statuses}):
         label = check.view.label(peer)
         listed = check.view.members.by_id(peer) if check.view.members else None
-        urls = listing(listed.peer_urls) if listed else "its peer URL"
-        yield Found(
+        urls = comma_separated(listed.peer_urls) if listed else "its peer URL"
+        yield RuleMatch(
             f"the member has no peer connection to {label}, although both members are reachable from this machine",
             hint(
                 f"The other members connect to {label} at {urls}. If that address has changed, a recovery can update "
@@ -382,7 +397,7 @@ def peer_disconnected(check: ClusterRound, endpoint: EndpointObservation, _: Mem
                 ShellCommand("etcd-dr recover assess"),
                 "Otherwise, check that the address is reachable from this member's node, and check the peer "
                 "certificates of both members. Start with this member's log:",
-                ShellCommand(check.commands.see_the_process(endpoint.endpoint)),
+                ShellCommand(check.commands.process_status_commands(endpoint.endpoint)),
             ),
             evidence={"peer": label, "peer_urls": urls if listed else None, "disconnects": metrics.peer_disconnects},
             about=label,
@@ -390,37 +405,37 @@ def peer_disconnected(check: ClusterRound, endpoint: EndpointObservation, _: Mem
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "peer.slow",
         "warning",
         "The 99th percentile of the round-trip time between two members exceeds 150 ms.",
         "Check the network between the two members.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def peer_slow(check: ClusterRound) -> Iterator[Found]:
+def peer_slow(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report slow network links between members.
 
     Each link is measured from both ends. To avoid duplicates, the links are grouped into one finding for the member
     with the most slow peers, and this is repeated for the remaining links.
     """
-    links = [link for endpoint in check.view.answering for link in _slow_ways(check, endpoint)]
+    links = [link for endpoint in check.view.reachable for link in _find_slow_links(check, endpoint)]
     while links:
         slow_peers: dict[str, set[str]] = {}
-        for source, destination in (link.between for link in links):
+        for source, destination in (link.members for link in links):
             slow_peers.setdefault(source, set()).add(destination)
             slow_peers.setdefault(destination, set()).add(source)
         worst = max(slow_peers, key=lambda member: len(slow_peers[member]))
-        member_links = [link for link in links if worst in link.between]
-        links = [link for link in links if worst not in link.between]
+        member_links = [link for link in links if worst in link.members]
+        links = [link for link in links if worst not in link.members]
         slowest = max(member_links, key=lambda link: link.p99)
-        peers = listing(sorted(slow_peers[worst]))
-        yield Found(
+        peers = comma_separated(sorted(slow_peers[worst]))
+        yield RuleMatch(
             f"the p99 round-trip time to {peers} was up to {slowest.p99:g} s, measured since etcd started"
             if slowest.is_since_start
             else f"the p99 round-trip time to {peers} is up to {slowest.p99:g} s",
             hint(
-                HOW_IT_IS_NOW if slowest.is_since_start else "",
+                MEASURE_AGAIN_HINT if slowest.is_since_start else "",
                 "Check the network between the nodes by running `ping` and `mtr` against the peer addresses.",
             ),
             member=worst,
@@ -429,16 +444,16 @@ def peer_slow(check: ClusterRound) -> Iterator[Found]:
         )
 
 
-class _SlowWay(NamedTuple):
+class _SlowLink(NamedTuple):
     """A slow network link between two members. `members` holds the labels of the source and the destination."""
 
-    between: tuple[str, str]
+    members: tuple[str, str]
     p99: float
     samples: float
     is_since_start: bool
 
 
-def _slow_ways(check: ClusterRound, endpoint: EndpointObservation) -> Iterator[_SlowWay]:
+def _find_slow_links(check: ClusterCheck, endpoint: EndpointObservation) -> Iterator[_SlowLink]:
     """Yield the slow links from this member to its peers.
 
     etcd measures each link only twice a minute. Shortly after startup, a single outlier would determine the 99th
@@ -447,13 +462,13 @@ def _slow_ways(check: ClusterRound, endpoint: EndpointObservation) -> Iterator[_
     metrics = endpoint.http.metrics.value
     thresholds = check.thresholds
     for peer in sorted(metrics.peer_round_trip if metrics else ()):
-        measurement = latency(check, endpoint, partial(_round_trips, peer), min_samples=_PEER_MIN_SAMPLES)
+        measurement = measure_latency(check, endpoint, partial(_round_trips, peer), min_samples=_PEER_MIN_SAMPLES)
         count = measurement.observed.count
         has_few_samples = measurement.window_seconds is None and count < thresholds.disk_min_samples
         p99 = measurement.observed.quantile(0.99)
         percentile = measurement.observed.quantile(0.5 if has_few_samples else 0.99)
         if p99 and percentile and count >= _PEER_MIN_SAMPLES and percentile > thresholds.peer_round_trip_seconds:
-            yield _SlowWay(
+            yield _SlowLink(
                 (check.view.label_of(endpoint), check.view.label(peer)), p99, count, measurement.is_since_start
             )
 
@@ -463,24 +478,24 @@ def _round_trips(peer: int, metrics: MemberMetrics) -> Histogram:
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "member.applied_lag",
         "warning, critical",
         "A member has a backlog of 1000 or more committed entries to apply. At 5000 entries, etcd rejects requests "
         "and the severity is `critical`.",
         "Check for a slow disk or a very large request.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def applied_lag(check: ClusterRound, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
+def applied_lag(check: ClusterCheck, endpoint: EndpointObservation, status: MemberStatus) -> Iterator[RuleMatch]:
     lag = status.raft_index - status.raft_applied_index
     if lag >= check.thresholds.applied_lag_warning:
-        yield Found(
-            f"the member has {count(lag, 'committed entry', 'committed entries')} waiting to be applied; etcd "
+        yield RuleMatch(
+            f"the member has {format_count(lag, 'committed entry', 'committed entries')} waiting to be applied; etcd "
             "rejects requests at 5000",
             hint(
                 "The member is busy with a long-running request, or its disk is slow. Check its log:",
-                ShellCommand(check.commands.see_the_process(endpoint.endpoint)),
+                ShellCommand(check.commands.process_status_commands(endpoint.endpoint)),
             ),
             evidence={"raft_index": status.raft_index, "raft_applied_index": status.raft_applied_index},
             severity=Severity.CRITICAL if lag >= check.thresholds.applied_lag_critical else Severity.WARNING,
@@ -488,43 +503,41 @@ def applied_lag(check: ClusterRound, endpoint: EndpointObservation, status: Memb
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "member.revision_lag",
         "warning",
         "A member is at least 10,000 revisions behind the most up-to-date member.",
         "Let the member catch up before you make other changes.",
-        may_pass=True,
+        may_be_transient=True,
     )
 )
-def revision_lag(check: ClusterRound) -> Iterator[Found]:
+def revision_lag(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report lagging members. If most members lag behind the leader, report the leader once instead."""
     newest, newest_status = max(check.view.statuses, key=lambda pair: pair[1].revision, default=(None, None))
     if newest is None or newest_status is None:
         return
-    lags = [
-        (status.revisions_behind(newest_status), endpoint, status.revision) for endpoint, status in check.view.statuses
-    ]
+    lags = [(status.revision_lag(newest_status), endpoint, status.revision) for endpoint, status in check.view.statuses]
     lagging = [(lag, endpoint, revision) for lag, endpoint, revision in lags if lag >= check.thresholds.revision_lag]
     if newest_status.is_leader and len(lagging) > 1 and len(lagging) > len(lags) // 2:
-        names = listing(check.view.label_of(endpoint) for _, endpoint, _ in lagging)
-        yield Found(
-            f"followers {names} are up to {count(max(lag for lag, *_ in lagging), 'revision')} behind the leader",
+        names = comma_separated(check.view.label_of(endpoint) for _, endpoint, _ in lagging)
+        yield RuleMatch(
+            f"followers {names} are up to {format_count(max(lag for lag, *_ in lagging), 'revision')} behind the leader",
             hint(
                 "Either the leader replicates too slowly, or the followers joined recently and are catching up. "
                 "Wait for them to catch up, and check the leader's log:",
-                ShellCommand(check.commands.see_the_process(newest.endpoint)),
+                ShellCommand(check.commands.process_status_commands(newest.endpoint)),
             ),
             member=check.view.label_of(newest),
             evidence={"revision": min(revision for *_, revision in lagging), "newest_revision": newest_status.revision},
         )
         return
     for lag, endpoint, revision in lagging:
-        yield Found(
-            f"the member is {count(lag, 'revision')} behind the most up-to-date member",
+        yield RuleMatch(
+            f"the member is {format_count(lag, 'revision')} behind the most up-to-date member",
             hint(
                 "Let the member catch up before you make other changes. Check its log to see whether it is "
                 "receiving a snapshot or is partitioned:",
-                ShellCommand(check.commands.see_the_process(endpoint.endpoint)),
+                ShellCommand(check.commands.process_status_commands(endpoint.endpoint)),
             ),
             member=check.view.label_of(endpoint),
             evidence={"revision": revision, "newest_revision": newest_status.revision},
@@ -532,14 +545,14 @@ def revision_lag(check: ClusterRound) -> Iterator[Found]:
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "proposals.failing",
         "warning",
         "Five or more raft proposals (writes) failed within 15 minutes.",
         "Check for leader elections and quorum loss during that period.",
     )
 )
-def proposals_failing(check: ClusterRound, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[Found]:
+def proposals_failing(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[RuleMatch]:
     window = check.thresholds.failed_proposals_window_seconds
     earlier = check.oldest_within(endpoint, window)
     metrics = endpoint.http.metrics.value
@@ -548,25 +561,25 @@ def proposals_failing(check: ClusterRound, endpoint: EndpointObservation, _: Mem
         return
     failed = increase(metrics.proposals_failed, before.proposals_failed) or 0.0
     if failed >= check.thresholds.failed_proposals:
-        yield Found(
-            f"{count(round(failed), 'raft proposal')} failed within {count(round(window / 60), 'minute')}",
+        yield RuleMatch(
+            f"{format_count(round(failed), 'raft proposal')} failed within {format_count(round(window / 60), 'minute')}",
             hint(
                 "Check the log for leader elections and quorum loss during that period:",
-                ShellCommand(check.commands.see_the_process(endpoint.endpoint)),
+                ShellCommand(check.commands.process_status_commands(endpoint.endpoint)),
             ),
             evidence={"failed": failed, "pending": metrics.proposals_pending, "window_seconds": window},
         )
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "host.incomplete",
         "warning",
         "The login succeeds, but a command hangs.",
         "Check for a stalled disk or an unresponsive container runtime. Treat a node in this state as down.",
         "The output of several commands on the node. If a command hangs, etcd-dr uses the output collected so far.",
     ),
-    Code(
+    FindingCode(
         "host.denied",
         "warning",
         "ssh or sudo denies access.",
@@ -574,7 +587,7 @@ def proposals_failing(check: ClusterRound, endpoint: EndpointObservation, _: Mem
         "automatically.",
         "SSH authentication, the host key, and passwordless sudo.",
     ),
-    Code(
+    FindingCode(
         "host.unreachable",
         "warning, critical",
         'ssh hangs or reports "connection refused".',
@@ -583,13 +596,13 @@ def proposals_failing(check: ClusterRound, endpoint: EndpointObservation, _: Mem
         "Whether your ssh client can log in within --timeout.",
     ),
 )
-def host_unreachable(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def host_unreachable(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     failure = node.failure
     if failure is None:
         return
-    if node.answers and failure.code != NodeDenied.code:
-        yield Found(
-            f"the node stopped responding{f' during the check of {node.silent_at}' if node.silent_at else ''}: "
+    if node.is_reachable and failure.code != NodeDenied.code:
+        yield RuleMatch(
+            f"the node stopped responding{f' during the check of {node.failed_section}' if node.failed_section else ''}: "
             f"{failure.message}",
             hint(
                 "The usual cause is a stalled disk or a hung container runtime. Check the node for blocked processes:",
@@ -598,26 +611,26 @@ def host_unreachable(observation: HostsObservation, node: NodeReport) -> Iterato
                 "Then try again with a longer timeout:",
                 ShellCommand(f"etcd-dr doctor --timeout 30s --node {node.name}"),
             ),
-            evidence={"silent_at": node.silent_at or None},
+            evidence={"silent_at": node.failed_section or None},
             code="host.incomplete",
         )
     elif failure.code == NodeDenied.code:
-        evidence = {"place": node.place}
-        yield Found(
+        evidence = {"place": node.location}
+        yield RuleMatch(
             f"the node denied access: {failure.message}", failure.next_step, evidence=evidence, code="host.denied"
         )
     else:
-        yield Found(
+        yield RuleMatch(
             f"the node is not responding: {failure.message}",
             hint("Check whether the node is up. Use its console if necessary.", failure.next_step),
-            evidence={"place": node.place, "error_code": failure.code},
+            evidence={"place": node.location, "error_code": failure.code},
             code="host.unreachable",
-            severity=Severity.WARNING if observation.answering else Severity.CRITICAL,
+            severity=Severity.WARNING if observation.reachable else Severity.CRITICAL,
         )
 
 
 @rule.talos_machine(
-    Code(
+    FindingCode(
         "talos.unreachable",
         "warning, critical",
         'talosctl hangs or reports "connection refused" for a node.',
@@ -625,7 +638,7 @@ def host_unreachable(observation: HostsObservation, node: NodeReport) -> Iterato
         "goes down when etcd loses quorum.",
         "A connection to port 50000 at each node's own address, and the Version API call.",
     ),
-    Code(
+    FindingCode(
         "talos.tls",
         "critical",
         'talosctl reports "x509: certificate signed by unknown authority", or the TLS handshake is rejected.',
@@ -634,11 +647,11 @@ def host_unreachable(observation: HostsObservation, node: NodeReport) -> Iterato
         "The TLS handshake and the validity period of the client certificate.",
     ),
 )
-def talos_unreachable(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def talos_unreachable(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     failure = node.version.failure or node.status.failure
-    if not node.answers and failure is not None:
+    if not node.is_reachable and failure is not None:
         is_tls = failure.code == "etcd.tls"
-        yield Found(
+        yield RuleMatch(
             f"the Talos API {failure.what_it_does}: {failure.message}",
             failure.next_step
             or hint(
@@ -646,12 +659,12 @@ def talos_unreachable(observation: TalosObservation, node: TalosReport) -> Itera
             ),
             evidence={"error_code": failure.code},
             code="talos.tls" if is_tls else "talos.unreachable",
-            severity=Severity.CRITICAL if is_tls or not observation.answering else Severity.WARNING,
+            severity=Severity.CRITICAL if is_tls or not observation.reachable else Severity.WARNING,
         )
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "talos.role",
         "info",
         'talosctl reports "PermissionDenied: not authorized".',
@@ -660,17 +673,17 @@ def talos_unreachable(observation: TalosObservation, node: TalosReport) -> Itera
         "The roles in the client certificate, compared with the role that each API call requires.",
     )
 )
-def talos_role(observation: TalosObservation) -> Iterator[Found]:
+def talos_role(observation: TalosObservation) -> Iterator[RuleMatch]:
     """Report an insufficient Talos role once for all nodes. The end of the report lists the skipped checks."""
     failures = (node.services.failure for node in observation.nodes)
     denied = next((failure for failure in failures if failure is not None and failure.code == "etcd.denied"), None)
     if denied is not None:
-        yield Found(
+        yield RuleMatch(
             f"most checks were skipped because the Talos role lacks permission: {denied.message}",
             hint(
                 "Use a talosconfig with the os:reader role. To create one, run:",
                 ShellCommand("talosctl config new --roles os:reader talosconfig"),
                 "Taking snapshots requires only os:etcd:backup.",
             ),
-            evidence={"roles": listing(observation.roles)},
+            evidence={"roles": comma_separated(observation.roles)},
         )

@@ -16,19 +16,19 @@ from functools import partial
 from typing import Any
 
 from etcd_dr.domain.cluster import MemberStatus
-from etcd_dr.domain.findings import Code, EvidenceValue, Finding, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.findings import EvidenceValue, Finding, FindingCode, Severity
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import ControlPlaneObservation, HostsObservation, TalosObservation
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.domain.health.upgrade_survey import UpgradeSurvey
-from etcd_dr.domain.members.observation import NOT_ASKED, Answer, EndpointObservation
+from etcd_dr.domain.health.upgrade_facts import UpgradeFacts
+from etcd_dr.domain.members.observation import NOT_PROBED, EndpointObservation, ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.statefulset import StatefulSet, StatefulSetReport
 from etcd_dr.domain.nodes.talos import TalosReport
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class RuleMatch:
     """A problem reported by a rule function. `Rule` converts it to a `Finding`.
 
     Set `code` if the rule declares several codes, and `severity` to override the code's default severity. Rules that
@@ -53,13 +53,13 @@ class Rule:
     """
 
     subject: type | tuple[type, ...]
-    codes: tuple[Code, ...]
-    parts: Callable[[Any], Iterable[tuple[Any, ...]]]
-    judge: Callable[..., Iterable[Found]]
+    codes: tuple[FindingCode, ...]
+    calls: Callable[[Any], Iterable[tuple[Any, ...]]]
+    function: Callable[..., Iterable[RuleMatch]]
 
-    def findings(self, seen: object) -> Iterator[Finding]:
-        for label, *arguments in self.parts(seen):
-            for match in self.judge(*arguments):
+    def evaluate(self, subject: object) -> Iterator[Finding]:
+        for label, *arguments in self.calls(subject):
+            for match in self.function(*arguments):
                 code = next(code for code in self.codes if match.code in ("", code.name))
                 severity = match.severity or code.severities[0]
                 member = match.member if label is None else label
@@ -67,7 +67,7 @@ class Rule:
 
 
 @dataclass(frozen=True, slots=True)
-class PodsSeen:
+class StatefulSetObservation:
     """The input of the StatefulSet rules.
 
     `revision` is the highest revision that any member reported, or None if it is unknown. `snapshots` is None if the
@@ -79,31 +79,33 @@ class PodsSeen:
     revision: int | None = None
     snapshots: SnapshotFacts | None = None
 
-    def revision_stored_before(self, moment: datetime) -> int | None:
+    def snapshot_revision_before(self, timestamp: datetime) -> int | None:
         """Return the revision of the last snapshot taken before `timestamp`, or None if there is no such snapshot."""
-        snapshots = self.snapshots.catalogue.snapshots if self.snapshots else ()
-        return next((snapshot.summary.revision for snapshot in reversed(snapshots) if snapshot.taken_at < moment), None)
+        snapshots = self.snapshots.catalog.snapshots if self.snapshots else ()
+        return next(
+            (snapshot.summary.revision for snapshot in reversed(snapshots) if snapshot.taken_at < timestamp), None
+        )
 
 
 def _single_call(subject: object) -> Iterator[tuple[None, object]]:
     yield None, subject
 
 
-def rules_on(
+def rule_decorator(
     subject: type | tuple[type, ...], calls: Callable[[Any], Iterable[tuple[Any, ...]]] = _single_call
-) -> Callable[..., Callable[[Callable[..., Iterable[Found]]], Rule]]:
+) -> Callable[..., Callable[[Callable[..., Iterable[RuleMatch]]], Rule]]:
     """Create a decorator that declares rules for the `subject` type. The decorator takes the rule's finding codes.
 
     By default, the rule function is called once, with the subject as its only argument.
     """
 
-    def with_codes(*codes: Code) -> Callable[[Callable[..., Iterable[Found]]], Rule]:
+    def with_codes(*codes: FindingCode) -> Callable[[Callable[..., Iterable[RuleMatch]]], Rule]:
         return partial(Rule, subject, codes, calls)
 
     return with_codes
 
 
-def _member_calls(check: ClusterRound) -> Iterator[tuple[str, ClusterRound, EndpointObservation, MemberStatus]]:
+def _member_calls(check: ClusterCheck) -> Iterator[tuple[str, ClusterCheck, EndpointObservation, MemberStatus]]:
     for endpoint, status in check.view.statuses:
         yield check.view.label_of(endpoint), check, endpoint, status
 
@@ -123,64 +125,66 @@ def _talos_machine_calls(observation: TalosObservation) -> Iterator[tuple[str, T
         yield node.address, observation, node
 
 
-def _stored(subject: ClusterRound | ControlPlaneObservation) -> Iterator[tuple[None, SnapshotFacts, datetime]]:
+def _store_calls(subject: ClusterCheck | ControlPlaneObservation) -> Iterator[tuple[None, SnapshotFacts, datetime]]:
     if subject.snapshots is not None:
-        yield None, subject.snapshots, subject.now if isinstance(subject, ClusterRound) else subject.taken_at
+        yield None, subject.snapshots, subject.now if isinstance(subject, ClusterCheck) else subject.taken_at
 
 
-def _pods(subject: ClusterRound | HostsObservation) -> Answer[StatefulSetReport]:
+def _statefulset_result(subject: ClusterCheck | HostsObservation) -> ProbeResult[StatefulSetReport]:
     """Return the result of the StatefulSet query.
 
     If `doctor` also ran a health check, the result is omitted, because that check already evaluated the StatefulSet.
     """
-    if isinstance(subject, ClusterRound):
+    if isinstance(subject, ClusterCheck):
         return subject.pods
-    return Answer(subject.pods) if subject.quorum is None else NOT_ASKED
+    return ProbeResult(subject.pods) if subject.quorum is None else NOT_PROBED
 
 
-def _asked_for_pods(subject: ClusterRound | HostsObservation) -> Iterator[tuple[None, StatefulSetReport | None, str]]:
-    if (result := _pods(subject)).was_asked:
+def _pods_api_calls(subject: ClusterCheck | HostsObservation) -> Iterator[tuple[None, StatefulSetReport | None, str]]:
+    if (result := _statefulset_result(subject)).was_attempted:
         yield None, result.value, result.failure.message if result.failure else ""
 
 
-def _statefulset(subject: ClusterRound | HostsObservation) -> Iterator[tuple[None, PodsSeen, StatefulSet]]:
-    report = _pods(subject).value
+def _statefulset_calls(
+    subject: ClusterCheck | HostsObservation,
+) -> Iterator[tuple[None, StatefulSetObservation, StatefulSet]]:
+    report = _statefulset_result(subject).value
     if report is None or report.statefulset is None:
         return
-    if isinstance(subject, ClusterRound):
+    if isinstance(subject, ClusterCheck):
         revision = max((status.revision for _, status in subject.view.statuses), default=None)
-        yield None, PodsSeen(report, subject.now, revision, subject.snapshots), report.statefulset
+        yield None, StatefulSetObservation(report, subject.now, revision, subject.snapshots), report.statefulset
     else:
-        yield None, PodsSeen(report, subject.taken_at, None, subject.snapshots), report.statefulset
+        yield None, StatefulSetObservation(report, subject.taken_at, None, subject.snapshots), report.statefulset
 
 
-cluster = rules_on(ClusterRound)
+cluster = rule_decorator(ClusterCheck)
 """Declares a rule that runs once per health check. The rule function takes `(check)`."""
-member = rules_on(ClusterRound, _member_calls)
+member = rule_decorator(ClusterCheck, _member_calls)
 """Declares a rule that runs for each responding member. The rule function takes `(check, endpoint, status)`."""
-store = rules_on((ClusterRound, ControlPlaneObservation), _stored)
+store = rule_decorator((ClusterCheck, ControlPlaneObservation), _store_calls)
 """Declares a snapshot store rule for both `health` and `doctor`. The rule function takes `(facts, now)`."""
-pods_api = rules_on((ClusterRound, HostsObservation), _asked_for_pods)
+pods_api = rule_decorator((ClusterCheck, HostsObservation), _pods_api_calls)
 """Declares a rule that runs even if the StatefulSet query failed. The rule function takes `(report, failure)`."""
-statefulset = rules_on((ClusterRound, HostsObservation), _statefulset)
+statefulset = rule_decorator((ClusterCheck, HostsObservation), _statefulset_calls)
 """Declares a rule that runs if the StatefulSet exists. The rule function takes `(observation, statefulset)`."""
-nodes = rules_on(ControlPlaneObservation)
+nodes = rule_decorator(ControlPlaneObservation)
 """Declares a `doctor` rule that runs once on any platform. The rule function takes `(observation)`."""
-hosts = rules_on(HostsObservation)
+hosts = rule_decorator(HostsObservation)
 """Declares a `doctor` rule that runs once on platforms other than Talos. The rule function takes `(observation)`."""
-host = rules_on(HostsObservation, _host_calls)
+host = rule_decorator(HostsObservation, _host_calls)
 """Declares a `doctor` rule that runs for each non-Talos node. The rule function takes `(observation, node)`."""
-talos = rules_on(TalosObservation)
+talos = rule_decorator(TalosObservation)
 """Declares a `doctor` rule that runs once for a Talos cluster. The rule function takes `(observation)`."""
-talos_node = rules_on(TalosObservation, _talos_node_calls)
+talos_node = rule_decorator(TalosObservation, _talos_node_calls)
 """Declares a rule that runs for each Talos control plane node. The rule function takes `(observation, node)`."""
-talos_machine = rules_on(TalosObservation, _talos_machine_calls)
+talos_machine = rule_decorator(TalosObservation, _talos_machine_calls)
 """Declares a rule that runs for each Talos node, including workers. The rule function takes `(observation, node)`."""
 
 
-def listing(values: Iterable[object]) -> str:
+def comma_separated(values: Iterable[object]) -> str:
     return ", ".join(str(value) for value in values)
 
 
-upgrade_rule = rules_on(UpgradeSurvey)
+upgrade_rule = rule_decorator(UpgradeFacts)
 """The decorator that defines a rule for a planned upgrade."""

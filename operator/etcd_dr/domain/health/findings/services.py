@@ -15,64 +15,75 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from datetime import datetime, timedelta
 from enum import StrEnum
 
-from etcd_dr.domain.cluster import Alarm, Member, id_text
-from etcd_dr.domain.findings import Code, EvidenceValue, Severity
+from etcd_dr.domain.cluster import Alarm, Member, format_etcd_id
+from etcd_dr.domain.findings import EvidenceValue, FindingCode, Severity
 from etcd_dr.domain.health.control_plane import HostsObservation, TalosObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import Found, listing
-from etcd_dr.domain.health.log_causes import CAUSES, NO_IMAGE, LogCause, end_of_last_start, has_served, since_last_start
-from etcd_dr.domain.health.log_times import last_time, lines_since
-from etcd_dr.domain.members.observation import by_clock
-from etcd_dr.domain.members.urls import place_of
-from etcd_dr.domain.nodes.platforms import platform_named, talosctl, wipe_etcd
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
+from etcd_dr.domain.health.log_causes import (
+    CAUSES,
+    IMAGE_PULL_FAILURE,
+    LogCause,
+    has_served,
+    last_startup_error,
+    since_last_start,
+)
+from etcd_dr.domain.health.log_times import last_log_time, lines_since
+from etcd_dr.domain.members.observation import to_remote_time
+from etcd_dr.domain.members.urls import url_host_port
+from etcd_dr.domain.nodes.platforms import get_platform, talosctl, wipe_etcd_command
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.domain.nodes.talos import RECOVERABLE_STATES, TalosReport
-from etcd_dr.domain.text import host_and_port, one_line
+from etcd_dr.domain.text import collapse_whitespace, join_host_port
 from etcd_dr.hints import ShellCommand, fill_hint, hint
 
-_SEVERAL_ATTEMPTS = 2
+_CRASH_LOOP_ATTEMPTS = 2
 _NEVER_VOTES = "member.never_votes"
 """This finding supersedes `log.learner`, because it also explains that the learner cannot be promoted."""
-LONGEST_LINE = 600
+MAX_LINE_LENGTH = 600
 """The maximum length of a log line in evidence.
 
 It is generous because client-go prints the full URL before the error.
 """
 
 
-def found_in_log(cause: LogCause, lines: Sequence[str], next_step: str, *, summary: str = "") -> Found:
+def describe_log_cause(cause: LogCause, lines: Sequence[str], next_step: str, *, summary: str = "") -> RuleMatch:
     """Return a match for a cause found in a log, with the last matching line as evidence."""
-    evidence: dict[str, EvidenceValue] = {"line": one_line(lines[-1])[:LONGEST_LINE], "lines": len(lines)}
-    return Found(summary or f"the etcd log shows that {cause.summary}", next_step, evidence=evidence, code=cause.name)
+    evidence: dict[str, EvidenceValue] = {"line": collapse_whitespace(lines[-1])[:MAX_LINE_LENGTH], "lines": len(lines)}
+    return RuleMatch(
+        summary or f"the etcd log shows that {cause.summary}", next_step, evidence=evidence, code=cause.name
+    )
 
 
 @rule.host(*CAUSES)
-def causes(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    is_crash_looping = node.attempts >= _SEVERAL_ATTEMPTS and not has_served(node.log_tail)
+def etcd_log_causes(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
+    is_crash_looping = node.restart_count >= _CRASH_LOOP_ATTEMPTS and not has_served(node.log_tail)
     is_stable = bool(node.is_running) and not is_crash_looping
     log = node.log_tail if is_crash_looping else since_last_start(node.log_tail)
     member = observation.member_of(node)
-    ignored = _over(observation.alarms, member)
+    ignored = _resolved_causes(observation.alarms, member)
     if member is not None and any(
         finding.code == _NEVER_VOTES and finding.member == member.label for finding in observation.health
     ):
         ignored.add("log.learner")
-    commands = _commands(observation, node)
-    for cause, lines in _named(log, ignored, read_at=by_clock(node.clock, observation.taken_at), is_settled=is_stable):
-        yield found_in_log(cause, lines, fill_hint(cause.next_step, commands))
+    commands = _hint_commands(observation, node)
+    for cause, lines in _find_causes(
+        log, ignored, read_at=to_remote_time(node.clock, observation.taken_at), is_stable=is_stable
+    ):
+        yield describe_log_cause(cause, lines, fill_hint(cause.next_step, commands))
 
 
-def _named(
-    log: Sequence[str], ignored: Collection[str], *, read_at: datetime, is_settled: bool
+def _find_causes(
+    log: Sequence[str], ignored: Collection[str], *, read_at: datetime, is_stable: bool
 ) -> Iterator[tuple[LogCause, Sequence[str]]]:
     """Yield each cause found in the log together with its matching lines, except for the causes in `ignored`."""
     for cause in CAUSES:
-        applies = cause.name not in ignored and (cause.while_running or not is_settled)
-        if applies and (lines := cause.lines_of(log, read_at=read_at, runs=is_settled)):
+        applies = cause.name not in ignored and (cause.applies_while_running or not is_stable)
+        if applies and (lines := cause.matching_lines(log, read_at=read_at, is_running=is_stable)):
             yield cause, lines
 
 
-def _over(alarms: Collection[Alarm] | None, member: Member | None) -> set[str]:
+def _resolved_causes(alarms: Collection[Alarm] | None, member: Member | None) -> set[str]:
     """Return the log causes that no longer apply according to the current alarms and member list.
 
     `alarms` is None if the alarms could not be listed.
@@ -85,7 +96,7 @@ def _over(alarms: Collection[Alarm] | None, member: Member | None) -> set[str]:
     return resolved
 
 
-def _commands(observation: HostsObservation, node: NodeReport) -> dict[str, str]:
+def _hint_commands(observation: HostsObservation, node: NodeReport) -> dict[str, str]:
     settings = node.etcd.settings if node.etcd is not None else {}
     data_dir = (
         (node.data.directory if node.data else "") or (node.etcd.data_dir if node.etcd else "") or "/var/lib/etcd"
@@ -96,11 +107,11 @@ def _commands(observation: HostsObservation, node: NodeReport) -> dict[str, str]
         f"openssl x509 -noout -subject -dates -ext subjectAltName -in {file}" for file in files
     )
     commands = {
-        "flags": observation.show_settings(node),
+        "flags": observation.show_settings_command(node),
         "ls": f"ls -lan {data_dir} {data_dir}/member",
         "ports": "ss -ltnp\nip -brief address",
         "df": f"df -h {data_dir}\ndf -i {data_dir}",
-        "make_room": platform_named(observation.platform).make_room_by_hand(),
+        "make_room": get_platform(observation.platform).clear_nospace_commands(),
         "certs": certificate_commands or "ls -la /etc/kubernetes/pki/etcd",
         "ca": f"openssl x509 -noout -fingerprint -sha256 -subject -in {ca_file}",
         "time": "timedatectl",
@@ -116,27 +127,27 @@ def _on_node(node: NodeReport, lines: str) -> str:
 
 
 @rule.talos_node(*CAUSES)
-def talos_causes(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def talos_etcd_log_causes(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     """Report the causes found in the log of an unhealthy etcd service on Talos."""
     service = node.service("etcd")
     if service is None or service.is_healthy:
         return
     log: Sequence[str] = (node.etcd_log.value or "").splitlines()
-    is_stable = service.state == "Running" and len(service.crashes) < _SEVERAL_ATTEMPTS
+    is_stable = service.state == "Running" and len(service.crashes) < _CRASH_LOOP_ATTEMPTS
     log = since_last_start(log) if is_stable else log
     member = next((member for member in observation.membership if observation.node_of(member) is node), None)
     # The `etcd.removed` and `etcd.learner` findings are more detailed than the corresponding log causes.
-    ignored = {"log.removed", *_over(observation.listed_alarms, member)}
+    ignored = {"log.removed", *_resolved_causes(observation.listed_alarms, member)}
     if member is not None:
         ignored.add("log.learner")
-    commands = _talos_commands(node)
-    for cause, lines in _named(
-        log, ignored, read_at=by_clock(node.clock.value, observation.taken_at), is_settled=is_stable
+    commands = _talos_hint_commands(node)
+    for cause, lines in _find_causes(
+        log, ignored, read_at=to_remote_time(node.clock.value, observation.taken_at), is_stable=is_stable
     ):
-        yield found_in_log(cause, lines, fill_hint(cause.on_talos or cause.next_step, commands))
+        yield describe_log_cause(cause, lines, fill_hint(cause.talos_next_step or cause.next_step, commands))
 
 
-def _talos_commands(node: TalosReport) -> dict[str, str]:
+def _talos_hint_commands(node: TalosReport) -> dict[str, str]:
     arguments = {
         "flags": "get etcdspecs -o yaml",
         "ls": "ls -l /var/lib/etcd",
@@ -148,37 +159,39 @@ def _talos_commands(node: TalosReport) -> dict[str, str]:
         "memory": "memory",
         "reboot": "reboot",
     }
-    connect_command = f"openssl s_client -connect {host_and_port(node.host, 2379)} </dev/null"
+    connect_command = f"openssl s_client -connect {join_host_port(node.host, 2379)} </dev/null"
     return {name: talosctl(node.host, command) for name, command in arguments.items()} | {
         "ca": f"{connect_command} | openssl x509 -noout -issuer -dates",
         "make_room": f"{talosctl(node.host, 'etcd defrag')}\n{talosctl(node.host, 'etcd alarm disarm')}",
     }
 
 
-@rule.host(NO_IMAGE)
-def image(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+@rule.host(IMAGE_PULL_FAILURE)
+def image_pull_failed(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     if node.is_running is not False:
         return
     log = [line for line in node.kubelet_log if "etcd" in line]
     is_kubelet_running = node.kubelet is not None and node.kubelet.active == "active"
-    if lines := NO_IMAGE.lines_of(log, read_at=by_clock(node.clock, observation.taken_at), runs=is_kubelet_running):
+    if lines := IMAGE_PULL_FAILURE.matching_lines(
+        log, read_at=to_remote_time(node.clock, observation.taken_at), is_running=is_kubelet_running
+    ):
         images = _on_node(node, f"crictl images | grep etcd\ngrep image: {node.manifests_dir}/etcd.yaml")
-        yield found_in_log(
-            NO_IMAGE,
+        yield describe_log_cause(
+            IMAGE_PULL_FAILURE,
             lines,
-            fill_hint(NO_IMAGE.next_step, {"images": images}),
+            fill_hint(IMAGE_PULL_FAILURE.next_step, {"images": images}),
             summary="the kubelet cannot pull the etcd image",
         )
 
 
-_MANY_ATTEMPTS = 3
-_UP = ("active", "reloading")  # The systemd states of a running unit.
+_MIN_REPORTED_RESTARTS = 3
+_ACTIVE_STATES = ("active", "reloading")  # The systemd states of a running unit.
 _REMOVED = next(cause for cause in CAUSES if cause.name == "log.removed")
-_LAST_WORDS = timedelta(minutes=10)
+_LAST_ERROR_WINDOW = timedelta(minutes=10)
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "host.kubelet",
         "warning, critical",
         "Static pods do not start or stop.",
@@ -187,16 +200,16 @@ _LAST_WORDS = timedelta(minutes=10)
         "The output of `systemctl show kubelet`, and the kubelet's journal if the kubelet is down.",
     )
 )
-def kubelet(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def kubelet_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     unit = node.kubelet
-    if unit is None or not observation.has_kubelet or (unit.exists and unit.active in _UP):
+    if unit is None or not observation.has_kubelet or (unit.exists and unit.active in _ACTIVE_STATES):
         return
     problem = (
         f"the kubelet is not running (state: {unit.active or 'unknown'})"
         if unit.exists
         else "the kubelet is not installed"
     )
-    yield Found(
+    yield RuleMatch(
         f"{problem}, so static pods cannot be started or stopped"
         + (f"; last log message: {_last_line(node.kubelet_log)}" if node.kubelet_log else ""),
         hint(
@@ -210,7 +223,7 @@ def kubelet(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "host.runtime",
         "warning, critical",
         "crictl hangs, and pods stay in ContainerCreating.",
@@ -219,15 +232,15 @@ def kubelet(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The result of `crictl ps` with a timeout, and the systemd units of common container runtimes.",
     )
 )
-def runtime(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def runtime_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     units = [unit for unit in node.runtime_units if unit.exists]
-    inactive_units = [unit for unit in units if unit.active not in _UP]
+    inactive_units = [unit for unit in units if unit.active not in _ACTIVE_STATES]
     failure = node.containers.failure
     if not observation.has_kubelet or (failure is None and (not inactive_units or len(inactive_units) < len(units))):
         return
     name = next((unit.name for unit in (*inactive_units, *units)), "containerd.service")
     reason = failure.message if failure is not None else f"{name} is in the {inactive_units[0].active} state"
-    yield Found(
+    yield RuleMatch(
         f"the container runtime is not responding: {reason[:200]}",
         hint(
             "Existing containers keep running, but new containers cannot start. Check the runtime and the free disk "
@@ -236,20 +249,20 @@ def runtime(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
             ShellCommand(node.command(f"journalctl -u {name} -n 50")),
             ShellCommand(node.command("df -h /var/lib")),
         ),
-        evidence={"units": listing(f"{unit.name} {unit.active}" for unit in node.runtime_units) or None},
+        evidence={"units": comma_separated(f"{unit.name} {unit.active}" for unit in node.runtime_units) or None},
         severity=Severity.CRITICAL if node.is_running is False else Severity.WARNING,
     )
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "etcd.down",
         "warning, critical",
         "A member is unreachable.",
         "Check the etcd log and the other findings for this node, which usually show the cause.",
         "The etcd process, compared with its manifest or systemd unit.",
     ),
-    Code(
+    FindingCode(
         "etcd.restarts",
         "critical",
         "etcd keeps crashing and restarting.",
@@ -257,8 +270,8 @@ def runtime(observation: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The restart count from the kubelet or systemd.",
     ),
 )
-def down(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
-    if seen.has_kubelet:
+def etcd_down(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
+    if observation.has_kubelet:
         container = node.container("etcd")
         should_run = bool(node.etcd_manifests)
         is_restarting = container is not None and not container.is_running
@@ -273,18 +286,18 @@ def down(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         )
     if node.is_running is None or not should_run:
         return
-    attempts = node.attempts
-    last_message = end_of_last_start(node.log_tail) or _last_line(node.log_tail)
-    if node.is_running is False and attempts < _MANY_ATTEMPTS:
-        yield Found(
+    attempts = node.restart_count
+    last_message = last_startup_error(node.log_tail) or _last_line(node.log_tail)
+    if node.is_running is False and attempts < _MIN_REPORTED_RESTARTS:
+        yield RuleMatch(
             "etcd is not running" + (f"; last log message: {last_message}" if last_message else ""),
             hint("Check the etcd log for the cause:", ShellCommand(_on_node(node, log_commands))),
             evidence={"attempts": attempts or None},
             code="etcd.down",
-            severity=Severity.WARNING if any(other.is_running for other in seen.nodes) else Severity.CRITICAL,
+            severity=Severity.WARNING if any(other.is_running for other in observation.nodes) else Severity.CRITICAL,
         )
-    elif attempts >= _MANY_ATTEMPTS and (node.is_running is False or is_restarting):
-        yield Found(
+    elif attempts >= _MIN_REPORTED_RESTARTS and (node.is_running is False or is_restarting):
+        yield RuleMatch(
             f"etcd keeps crashing (started {attempts + 1} times)"
             + (f"; last log message: {last_message}" if last_message else ""),
             hint("Check the end of the etcd log for the cause:", ShellCommand(_on_node(node, log_commands))),
@@ -294,14 +307,14 @@ def down(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
 
 
 @rule.host(
-    Code(
+    FindingCode(
         "host.port_closed",
         "warning",
         "etcd is running, but clients cannot connect to it.",
         "etcd is waiting for the other members, or the node no longer has the configured address.",
         "The listening sockets, compared with --listen-client-urls and --listen-peer-urls.",
     ),
-    Code(
+    FindingCode(
         "host.port_taken",
         "critical",
         "etcd logs `bind: address already in use`.",
@@ -309,14 +322,14 @@ def down(seen: HostsObservation, node: NodeReport) -> Iterator[Found]:
         "The listening sockets while etcd is not running.",
     ),
 )
-def ports(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
+def ports(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     if node.listening is None or node.etcd is None:
         return
     for kind in ("client", "peer"):
-        configured_ports = {place_of(url)[1] for url in node.etcd.urls(f"listen-{kind}-urls")}
+        configured_ports = {url_host_port(url)[1] for url in node.etcd.urls(f"listen-{kind}-urls")}
         for port in sorted(port for port in configured_ports if port is not None):
             if node.is_running and port not in node.listening:
-                yield Found(
+                yield RuleMatch(
                     f"etcd is running but is not listening on its {kind} port {port}",
                     hint(
                         "etcd may still be starting or waiting for the other members, or the node may no longer "
@@ -328,8 +341,8 @@ def ports(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
                     code="host.port_closed",
                 )
             elif node.is_running is False and port in node.listening:
-                holder = node.holders.get(port, "")
-                yield Found(
+                holder = node.programs_by_port.get(port, "")
+                yield RuleMatch(
                     f"etcd is not running, and its {kind} port {port} is in use by {holder or 'another process'}",
                     hint(
                         "Stop the process that is using the port. It may be a leftover etcd process. To identify "
@@ -342,49 +355,51 @@ def ports(_: HostsObservation, node: NodeReport) -> Iterator[Found]:
                 )
 
 
-class _Stage(StrEnum):
+class _PreparationStage(StrEnum):
     """The steps that Talos performs before it starts etcd (services/etcd.go, PreFunc).
 
     The service state is Preparing during all steps, so only the Talos log distinguishes them.
     """
 
     UNKNOWN = ""
-    PULLS = "the etcd image is being pulled"
+    PULLING = "the etcd image is being pulled"
     CANNOT_PULL = "the etcd image cannot be pulled"
-    RESTORES = "a snapshot is being restored"
-    WAITS = "etcd is waiting to join a cluster or to be bootstrapped"
+    RESTORING = "a snapshot is being restored"
+    WAITING = "etcd is waiting to join a cluster or to be bootstrapped"
 
 
-_BEGINS = "service[etcd](Preparing): Running pre state"
-_STAGES = (
-    (_Stage.CANNOT_PULL, "failed to pull image"),
-    (_Stage.RESTORES, "recovering etcd from snapshot"),
-    (_Stage.WAITS, "waiting to join the cluster"),
-    (_Stage.WAITS, "retrying error"),
+_PREPARATION_MARKER = "service[etcd](Preparing): Running pre state"
+_STAGE_PHRASES = (
+    (_PreparationStage.CANNOT_PULL, "failed to pull image"),
+    (_PreparationStage.RESTORING, "recovering etcd from snapshot"),
+    (_PreparationStage.WAITING, "waiting to join the cluster"),
+    (_PreparationStage.WAITING, "retrying error"),
 )
 
 
-def _stage(observation: TalosObservation, node: TalosReport) -> tuple[_Stage, str]:
+def _preparation_stage(observation: TalosObservation, node: TalosReport) -> tuple[_PreparationStage, str]:
     """Return the current preparation stage of the etcd service and the log line that shows it.
 
     If the log tail no longer includes the start of the preparation, the time of the latest service event is used
     instead. Lines about the kubelet image, which Talos pulls at the same time, are ignored.
     """
-    _, start_marker, rest = (node.machined_log.value or "").rpartition(_BEGINS)
+    _, start_marker, rest = (node.machined_log.value or "").rpartition(_PREPARATION_MARKER)
     log: Sequence[str] = rest.splitlines()
     service = node.service("etcd")
-    since = service.newest.at if service is not None and service.newest is not None else None
+    since = service.latest_event.at if service is not None and service.latest_event is not None else None
     if not start_marker and since is not None:  # Allow a margin, because log timestamps may be truncated to the second.
-        log = lines_since(log, since - timedelta(seconds=1), read_at=by_clock(node.clock.value, observation.taken_at))
+        log = lines_since(
+            log, since - timedelta(seconds=1), read_at=to_remote_time(node.clock.value, observation.taken_at)
+        )
     for line in reversed(log):
-        stage = next((stage for stage, phrase in _STAGES if phrase in line and "/kubelet:" not in line), None)
+        stage = next((stage for stage, phrase in _STAGE_PHRASES if phrase in line and "/kubelet:" not in line), None)
         if stage is not None:
-            return stage, one_line(line)
-    return (_Stage.PULLS if start_marker else _Stage.UNKNOWN), ""
+            return stage, collapse_whitespace(line)
+    return (_PreparationStage.PULLING if start_marker else _PreparationStage.UNKNOWN), ""
 
 
 @rule.talos(
-    Code(
+    FindingCode(
         "etcd.not_bootstrapped",
         "critical",
         "The etcd service is in the Preparing state on all nodes.",
@@ -392,14 +407,18 @@ def _stage(observation: TalosObservation, node: TalosReport) -> tuple[_Stage, st
         "The service state, the Talos log, and whether /var/lib/etcd is empty.",
     )
 )
-def not_bootstrapped(observation: TalosObservation) -> Iterator[Found]:
+def not_bootstrapped(observation: TalosObservation) -> Iterator[RuleMatch]:
     services = [(node, service) for node in observation.control_planes if (service := node.service("etcd")) is not None]
     is_down_everywhere = all(service.state in RECOVERABLE_STATES for _, service in services)
-    stages = [_stage(observation, node)[0] for node, service in services if service.state == "Preparing"]
-    if not services or not is_down_everywhere or any(stage not in (_Stage.WAITS, _Stage.UNKNOWN) for stage in stages):
+    stages = [_preparation_stage(observation, node)[0] for node, service in services if service.state == "Preparing"]
+    if (
+        not services
+        or not is_down_everywhere
+        or any(stage not in (_PreparationStage.WAITING, _PreparationStage.UNKNOWN) for stage in stages)
+    ):
         return
     if all(node.has_data is False for node, _ in services):
-        yield Found(
+        yield RuleMatch(
             "etcd is not running and has no data on any node, so the cluster was either wiped or never bootstrapped",
             hint(
                 "If the cluster existed before, plan a recovery:",
@@ -412,7 +431,7 @@ def not_bootstrapped(observation: TalosObservation) -> Iterator[Found]:
 
 
 @rule.talos_node(
-    Code(
+    FindingCode(
         "etcd.restore_failed",
         "critical",
         "The bootstrap request succeeded, but the etcd service is in the Failed state.",
@@ -420,7 +439,7 @@ def not_bootstrapped(observation: TalosObservation) -> Iterator[Found]:
         "behind, the next bootstrap fails with AlreadyExists. Wipe the etcd data before you retry.",
         "The latest event of the etcd service.",
     ),
-    Code(
+    FindingCode(
         "etcd.failed",
         "critical",
         "The etcd service is in the Failed state.",
@@ -428,19 +447,19 @@ def not_bootstrapped(observation: TalosObservation) -> Iterator[Found]:
         "The latest event of the etcd service.",
     ),
 )
-def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def service_failed(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     service = node.service("etcd")
-    if service is None or service.newest is None or service.state != "Failed":
+    if service is None or service.latest_event is None or service.state != "Failed":
         return
-    message = service.newest.message
+    message = service.latest_event.message
     has_data = bool(node.has_data)
     if "recovering from the snapshot" in message or "verifying snapshot" in message:
-        yield Found(
+        yield RuleMatch(
             f"the restore failed: {message.partition('pre stage: ')[2] or message}",
             hint(
                 "Talos does not retry the restore. The failed restore left a data directory that blocks the next "
                 "bootstrap. Wipe the etcd data on this node:",
-                ShellCommand(wipe_etcd(node.host, node.wipe_labels)),
+                ShellCommand(wipe_etcd_command(node.host, node.wipe_labels)),
                 "Then start again with a verified snapshot:",
                 ShellCommand("etcd-dr recover plan"),
             )
@@ -458,7 +477,7 @@ def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
     elif not any(
         phrase in message for phrase in ("snapshot", "failed to build initial etcd cluster", "context canceled")
     ):
-        yield Found(
+        yield RuleMatch(
             f"etcd failed: {message}",
             hint(
                 "Check the etcd log and the kernel log:",
@@ -470,14 +489,14 @@ def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
 
 
 @rule.talos_node(
-    Code(
+    FindingCode(
         "etcd.crash_loop",
         "critical",
         "etcd crashes and restarts every five seconds.",
         "Check for invalid extraArgs or data from another cluster.",
         "The events and the log of the etcd service.",
     ),
-    Code(
+    FindingCode(
         "etcd.removed",
         "warning",
         "etcd logs `the member has been permanently removed from the cluster`.",
@@ -485,7 +504,7 @@ def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "then rejoins automatically.",
         "The etcd log.",
     ),
-    Code(
+    FindingCode(
         "etcd.unhealthy",
         "warning, info",
         "etcd is running, but its health check fails.",
@@ -493,26 +512,26 @@ def failed(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "The health status of the etcd service.",
     ),
 )
-def unhealthy(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def service_unhealthy(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     service = node.service("etcd")
     if service is None or service.is_healthy:
         return
     log = (node.etcd_log.value or "").splitlines()
     crashes = service.crashes
-    read_at = by_clock(node.clock.value, observation.taken_at)
-    if len(crashes) > 1 and (_REMOVED.lines_of(log, read_at=read_at) or _REMOVED.names(crashes[-1])):
-        yield Found(
+    read_at = to_remote_time(node.clock.value, observation.taken_at)
+    if len(crashes) > 1 and (_REMOVED.matching_lines(log, read_at=read_at) or _REMOVED.matches(crashes[-1])):
+        yield RuleMatch(
             "etcd exits immediately because this member was removed from the cluster",
             hint(
                 "The other members are not affected. Verify that this member's ID is no longer in the member list. "
                 "Then wipe the etcd data on this node:",
-                ShellCommand(wipe_etcd(node.host, node.wipe_labels)),
+                ShellCommand(wipe_etcd_command(node.host, node.wipe_labels)),
             ),
             evidence={"crashes": len(crashes)},
             code="etcd.removed",
         )
     elif len(crashes) > 1:
-        yield Found(
+        yield RuleMatch(
             f"etcd keeps crashing: {_last_error(log, read_at) or crashes[-1]}",
             hint(
                 "Check the etcd log for signs of invalid cluster.etcd.extraArgs or data from another cluster:",
@@ -530,7 +549,7 @@ def unhealthy(observation: TalosObservation, node: TalosReport) -> Iterator[Foun
                 return  # The member was promoted after the last Talos health check, which runs every 20 seconds.
             summary = "this member is a learner and is reported as unhealthy until it is promoted"
             explanation = "The health check is a read request that learners reject"
-        yield Found(
+        yield RuleMatch(
             summary,
             hint(
                 f"{explanation}. To view the etcd log, run:",
@@ -546,15 +565,15 @@ def _last_error(log: Sequence[str], read_at: datetime) -> str:
 
     Errors from long before the end of the log are ignored, because they are unrelated to the crash.
     """
-    last_logged_at = last_time(log, read_at=read_at)
-    log = lines_since(log, last_logged_at - _LAST_WORDS, read_at=read_at) if last_logged_at is not None else log
+    last_logged_at = last_log_time(log, read_at=read_at)
+    log = lines_since(log, last_logged_at - _LAST_ERROR_WINDOW, read_at=read_at) if last_logged_at is not None else log
     lines = [line for line in log if '"level":"fatal"' in line or '"level":"error"' in line]
     match = re.search(r'"error":"([^"]{1,200})"', lines[-1]) if lines else None
-    return one_line(match[1]) if match else ""
+    return collapse_whitespace(match[1]) if match else ""
 
 
 @rule.talos_node(
-    Code(
+    FindingCode(
         "etcd.waiting",
         "warning",
         "The etcd service stays in the Waiting state.",
@@ -563,9 +582,9 @@ def _last_error(log: Sequence[str], read_at: datetime) -> str:
         "The condition in the latest event of the etcd service.",
     )
 )
-def waiting(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def service_waiting(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     service = node.service("etcd")
-    message = service.newest.message if service is not None and service.newest is not None else ""
+    message = service.latest_event.message if service is not None and service.latest_event is not None else ""
     if service is None or service.state != "Waiting" or not message.startswith("Waiting for"):
         return
     runtime = talosctl(node.host, "service", "cri")
@@ -585,7 +604,7 @@ def waiting(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         ),
         "cri": hint("The container runtime has not started. Check its service:", ShellCommand(runtime)),
     }
-    yield Found(
+    yield RuleMatch(
         f"etcd has not started: {message[0].lower()}{message[1:]}",
         next(
             (step for phrase, step in hints.items() if phrase in message),
@@ -595,7 +614,7 @@ def waiting(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
 
 
 @rule.talos_node(
-    Code(
+    FindingCode(
         "etcd.image",
         "critical",
         "The etcd service is in the Preparing state, and Talos logs `failed to pull image`.",
@@ -603,7 +622,7 @@ def waiting(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "image.",
         "The end of the Talos machined log.",
     ),
-    Code(
+    FindingCode(
         "etcd.preparing_long",
         "warning, info",
         "etcd does not start after a bootstrap.",
@@ -612,20 +631,20 @@ def waiting(_: TalosObservation, node: TalosReport) -> Iterator[Found]:
         "The time that the service has spent in the Preparing state, and the Talos machined log.",
     ),
 )
-def preparing_long(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def stuck_preparing(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     """Report an etcd service that cannot pull its image or is stuck in the Preparing state.
 
     A bootstrap resets the service's event history, so its earlier states are unknown.
     """
     service = node.service("etcd")
-    stage, line = _stage(observation, node)
-    since = service.newest.at if service is not None and service.newest is not None else None
-    if service is None or since is None or service.state != "Preparing" or stage is _Stage.WAITS:
+    stage, line = _preparation_stage(observation, node)
+    since = service.latest_event.at if service is not None and service.latest_event is not None else None
+    if service is None or since is None or service.state != "Preparing" or stage is _PreparationStage.WAITING:
         return
     # The filter removes API calls, which make up most of the machined log.
     log_command = f"{talosctl(node.host, 'logs', 'machined')} | grep -F '[talos]' | tail"
-    if stage is _Stage.CANNOT_PULL:
-        yield Found(
+    if stage is _PreparationStage.CANNOT_PULL:
+        yield RuleMatch(
             "etcd cannot start because its image cannot be pulled",
             hint(
                 "Talos retries automatically. The node needs working DNS, a correct clock, and access to the "
@@ -639,8 +658,8 @@ def preparing_long(observation: TalosObservation, node: TalosReport) -> Iterator
         return
     minutes = (observation.taken_at - since).total_seconds() / 60
     was_bootstrap_requested = any("Bootstrap requested" in event.message for event in service.events)
-    if minutes > 3 and (stage is not _Stage.UNKNOWN or was_bootstrap_requested):
-        yield Found(
+    if minutes > 3 and (stage is not _PreparationStage.UNKNOWN or was_bootstrap_requested):
+        yield RuleMatch(
             f"the etcd service has been in the Preparing state for {minutes:.0f} minutes"
             + (f": {stage}" if stage else ""),
             hint(
@@ -650,12 +669,12 @@ def preparing_long(observation: TalosObservation, node: TalosReport) -> Iterator
             ),
             evidence={"since": f"{since:%Y-%m-%dT%H:%M:%SZ}"},
             code="etcd.preparing_long",
-            severity=Severity.INFO if stage is _Stage.RESTORES else Severity.WARNING,
+            severity=Severity.INFO if stage is _PreparationStage.RESTORING else Severity.WARNING,
         )
 
 
 @rule.talos_node(
-    Code(
+    FindingCode(
         "etcd.not_joined",
         "warning",
         "The etcd service is running on some nodes but is in the Preparing state on others.",
@@ -664,18 +683,21 @@ def preparing_long(observation: TalosObservation, node: TalosReport) -> Iterator
         "The service state, the data directory, and the member list, including learners.",
     )
 )
-def not_joined(observation: TalosObservation, node: TalosReport) -> Iterator[Found]:
+def not_joined(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
     service = node.service("etcd")
     if service is None or service.state not in ("Preparing", "Failed") or node.has_data:
         return
-    if service.state == "Preparing" and _stage(observation, node)[0] not in (_Stage.WAITS, _Stage.UNKNOWN):
+    if service.state == "Preparing" and _preparation_stage(observation, node)[0] not in (
+        _PreparationStage.WAITING,
+        _PreparationStage.UNKNOWN,
+    ):
         return
     etcd_services = (other.service("etcd") for other in observation.control_planes)
     if not any(other is not None and other.state == "Running" for other in etcd_services):
         return
     learner = next((member for member in observation.membership if member.is_learner), None)
-    yield Found(
-        f"etcd has not joined the cluster: {(service.newest.message if service.newest else '') or service.state}",
+    yield RuleMatch(
+        f"etcd has not joined the cluster: {(service.latest_event.message if service.latest_event else '') or service.state}",
         hint(
             "Members join one at a time, and another member is still a learner. Wait until it is promoted, then "
             "check again:",
@@ -688,10 +710,10 @@ def not_joined(observation: TalosObservation, node: TalosReport) -> Iterator[Fou
             ShellCommand(talosctl(node.host, "get", "endpoints")),
             ShellCommand("talosctl etcd members"),
         ),
-        evidence={"state": service.state, "learner": id_text(learner.id) if learner else None},
+        evidence={"state": service.state, "learner": format_etcd_id(learner.id) if learner else None},
     )
 
 
 def _last_line(log: Iterable[str]) -> str:
     """Return the last non-blank log line, truncated for use in a summary."""
-    return next((one_line(line)[:200] for line in reversed(tuple(log)) if line.strip()), "")
+    return next((collapse_whitespace(line)[:200] for line in reversed(tuple(log)) if line.strip()), "")

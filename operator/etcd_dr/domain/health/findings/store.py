@@ -13,35 +13,41 @@ from collections.abc import Iterator, Mapping
 from dataclasses import replace
 from datetime import datetime, timedelta
 
-from etcd_dr.domain.changes.findings import judge_changes
+from etcd_dr.domain.changes.findings import evaluate_change_log
 from etcd_dr.domain.clock_skew import time_since
-from etcd_dr.domain.cluster import MemberStatus, id_text
+from etcd_dr.domain.cluster import MemberStatus, format_etcd_id
 from etcd_dr.domain.etcd_version import EtcdVersion
-from etcd_dr.domain.findings import Code, EvidenceValue, Finding, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.external_backups.evaluation import evaluate_external_files, evaluate_padding
+from etcd_dr.domain.findings import EvidenceValue, Finding, FindingCode, Severity
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import ControlPlaneObservation
 from etcd_dr.domain.health.findings import rule
-from etcd_dr.domain.health.findings.rule import Found, listing
+from etcd_dr.domain.health.findings.rule import RuleMatch, comma_separated
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import EndpointObservation
 from etcd_dr.domain.readiness.objectives import RECORD_CHANGES, ObjectiveStatus
 from etcd_dr.domain.retention import lifecycle
-from etcd_dr.domain.snapshots.hidden_findings import judge_hidden
-from etcd_dr.domain.snapshots.judgement import Judgement, judge_age, judge_clock, judge_drills, judge_nothing_proven
-from etcd_dr.domain.snapshots.key_files import closed_in
-from etcd_dr.domain.snapshots.new_beginning import lacks_its_data
-from etcd_dr.domain.snapshots.signature_findings import judge_signatures
-from etcd_dr.domain.snapshots.tripwire import undo_step
-from etcd_dr.domain.text import exceeding_duration, long_duration
-from etcd_dr.domain.timestamps import exact_time_document
-from etcd_dr.domain.watched.judgement import judge_files, judge_padding
+from etcd_dr.domain.snapshots.cluster_reset import is_from_reset_cluster
+from etcd_dr.domain.snapshots.evaluation import (
+    BackupEvaluation,
+    evaluate_age,
+    evaluate_clock,
+    evaluate_drills,
+    evaluate_nothing_verified,
+)
+from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
+from etcd_dr.domain.snapshots.key_files import newest_key_file_problem
+from etcd_dr.domain.snapshots.mass_deletion import undo_hint
+from etcd_dr.domain.snapshots.signature_findings import evaluate_signatures
+from etcd_dr.domain.text import format_duration_over_limit, format_prose_duration
+from etcd_dr.domain.timestamps import format_rfc3339_exact
 from etcd_dr.hints import ShellCommand, hint
 
-_SETTLED = timedelta(minutes=1)
+_MAX_FOLLOWER_LAG = timedelta(minutes=1)
 """The time after which every healthy follower is assumed to have applied all revisions in a snapshot."""
-_CHECKED = "The change log in the store and the operator's recording status."
-_RUNBOOK = "Find out why changes are not being recorded. See `etcd-dr docs runbooks/changes`."
-_MOST_NAMED = 5
+_CHANGE_LOG_CHECK = "The change log in the store and the operator's recording status."
+_CHANGE_LOG_REMEDY = "Find out why changes are not being recorded. See `etcd-dr docs runbooks/changes`."
+_MAX_LISTED_IDS = 5
 _RTO_CODES = {
     ObjectiveStatus.BROKEN: "objective.rto_broken",
     ObjectiveStatus.AT_RISK: "objective.rto_at_risk",
@@ -50,9 +56,9 @@ _RTO_CODES = {
 
 
 def _match_from_evaluation(
-    evaluation: Judgement, evidence: Mapping[str, EvidenceValue], *, about: str = "", code: str = ""
-) -> Found:
-    return Found(
+    evaluation: BackupEvaluation, evidence: Mapping[str, EvidenceValue], *, about: str = "", code: str = ""
+) -> RuleMatch:
+    return RuleMatch(
         evaluation.summary,
         evaluation.next_step,
         evidence=evidence,
@@ -62,8 +68,8 @@ def _match_from_evaluation(
     )
 
 
-def _match_from_finding(finding: Finding) -> Found:
-    return Found(
+def _match_from_finding(finding: Finding) -> RuleMatch:
+    return RuleMatch(
         finding.summary, finding.next_step, evidence=finding.evidence, code=finding.code, severity=finding.severity
     )
 
@@ -73,23 +79,23 @@ def _rounded_seconds(duration: timedelta | None) -> float | None:
 
 
 def _format_timestamp(timestamp: datetime | None) -> str | None:
-    return exact_time_document(timestamp) if timestamp is not None else None
+    return format_rfc3339_exact(timestamp) if timestamp is not None else None
 
 
 def _newest_verified_id(facts: SnapshotFacts) -> str | None:
-    snapshot = facts.catalogue.newest_proven
+    snapshot = facts.catalog.newest_verified
     return str(snapshot.id) if snapshot is not None else None
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "snapshot.hidden",
         "critical, warning",
         "Snapshots are hidden by delete markers that etcd-dr did not create. The severity is `warning` if a newer "
         "verified snapshot is still listed.",
         "Restore the snapshots with `etcd-dr snapshot undelete`, and find out who deleted them.",
     ),
-    Code(
+    FindingCode(
         "store.versions_unknown",
         "warning, info",
         "etcd-dr cannot list the bucket's object versions, so it cannot detect snapshots that are hidden by delete "
@@ -97,40 +103,40 @@ def _newest_verified_id(facts: SnapshotFacts) -> str | None:
         "Grant `s3:GetBucketVersioning` and `s3:ListBucketVersions` on the bucket.",
     ),
 )
-def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
-    evaluation = judge_hidden(facts.catalogue)
+def hidden_snapshots(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
+    evaluation = evaluate_hidden(facts.catalog)
     if evaluation is None:
         return
     evidence: dict[str, str | int] = {"store": facts.store}
     if ids := evaluation.snapshot_ids:
-        evidence |= {"snapshots": len(ids), "snapshot_ids": listing(ids[:_MOST_NAMED])}
+        evidence |= {"snapshots": len(ids), "snapshot_ids": comma_separated(ids[:_MAX_LISTED_IDS])}
     yield _match_from_evaluation(evaluation, evidence)
 
 
 @rule.store(
-    Code(
+    FindingCode(
         lifecycle.EXPIRES,
         "warning",
         "A bucket lifecycle rule deletes snapshots or change log segments before their retention period ends.",
         "Exclude the cluster's prefix from the rule, or increase the rule's expiration period.",
     ),
-    Code(
+    FindingCode(
         lifecycle.ARCHIVES,
         "warning",
         "A bucket lifecycle rule archives snapshots or change log segments before their retention period ends. "
         "Objects in an archive storage class cannot be read during a recovery.",
         "Exclude the cluster's prefix from the rule, or use a storage class with instant access.",
     ),
-    Code(
+    FindingCode(
         lifecycle.UNKNOWN,
         "info",
         "The bucket's lifecycle rules cannot be read.",
         "Grant `s3:GetLifecycleConfiguration` on the bucket.",
     ),
 )
-def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
+def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     for problem in facts.lifecycle_problems:
-        yield Found(
+        yield RuleMatch(
             problem.summary,
             problem.next_step,
             evidence={"store": facts.store, "rule_id": problem.rule_id},
@@ -140,7 +146,7 @@ def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "store.marker_damaged",
         "critical",
         "Snapshots cannot be saved, because `cluster.json` is unreadable or belongs to another cluster. This file "
@@ -148,9 +154,9 @@ def lifecycle_rules(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "If the snapshots belong to this cluster, delete the file. The next `etcd-dr snapshot save` recreates it.",
     )
 )
-def marker_damaged(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
+def marker_damaged(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     if facts.marker_failure is not None:
-        yield Found(
+        yield RuleMatch(
             f"cannot save snapshots because cluster.json is unusable: {facts.marker_failure.message}",
             facts.marker_failure.next_step
             or hint("Take a snapshot to see the full error:", ShellCommand("etcd-dr snapshot save")),
@@ -159,17 +165,17 @@ def marker_damaged(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "snapshot.damaged_newest",
         "critical",
         "The newest snapshot failed verification, or its data is missing or truncated.",
         "Take another snapshot, and find out what caused the damage.",
     )
 )
-def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
-    newest = facts.catalogue.newest
+def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
+    newest = facts.catalog.newest
     if newest is not None and newest.is_damaged:
-        yield Found(
+        yield RuleMatch(
             f"the newest snapshot is damaged: {newest.damage}",
             hint(
                 "Take another snapshot:",
@@ -182,7 +188,7 @@ def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "snapshot.never",
         "critical, warning, info",
         "There is no verified snapshot. The severity is `info` for the first two schedule intervals, and `critical` "
@@ -191,34 +197,34 @@ def damaged_newest(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot.",
     )
 )
-def never(check: ClusterRound) -> Iterator[Found]:
+def no_verified_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
     facts = check.snapshots
-    evaluation = _nothing_proven(check.snapshots, check.now)
+    evaluation = _evaluate_missing_snapshot(check.snapshots, check.now)
     if facts is not None and evaluation is not None:
         evidence: dict[str, EvidenceValue] = {
             "store": facts.store,
-            "snapshots": len(facts.catalogue.everything),
+            "snapshots": len(facts.catalog.all_snapshots),
             "interval_seconds": _rounded_seconds(facts.interval),
-            "since": _format_timestamp(facts.watching_since),
+            "since": _format_timestamp(facts.expected_since),
         }
-        yield _match_from_evaluation(evaluation.where_watched(is_watched=facts.is_watched), evidence)
+        yield _match_from_evaluation(evaluation.with_external_hint(is_external=facts.uses_external_backups), evidence)
 
 
-def _nothing_proven(facts: SnapshotFacts | None, now: datetime) -> Judgement | None:
-    if facts is None or facts.failure is not None or facts.catalogue.newest_proven is not None:
+def _evaluate_missing_snapshot(facts: SnapshotFacts | None, now: datetime) -> BackupEvaluation | None:
+    if facts is None or facts.failure is not None or facts.catalog.newest_verified is not None:
         return None
-    return judge_nothing_proven(
-        facts.catalogue,
+    return evaluate_nothing_verified(
+        facts.catalog,
         now=now,
         interval=facts.interval,
         thresholds=facts.thresholds,
-        watching_since=facts.watching_since,
-        is_external=facts.is_watched,
+        watching_since=facts.expected_since,
+        is_external=facts.uses_external_backups,
     )
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "snapshot.clock",
         "warning, info",
         "The newest verified snapshot has a timestamp in the future. The severity is `info` if the store shows that "
@@ -227,21 +233,21 @@ def _nothing_proven(facts: SnapshotFacts | None, now: datetime) -> Judgement | N
         "Compare the clocks of both machines with `timedatectl`. The next snapshot clears the finding.",
     )
 )
-def clock(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
-    evaluation = judge_clock(facts.catalogue, now=now)
+def future_timestamp(facts: SnapshotFacts, now: datetime) -> Iterator[RuleMatch]:
+    evaluation = evaluate_clock(facts.catalog, now=now)
     if evaluation is not None:
-        newest = facts.catalogue.newest_proven
+        newest = facts.catalog.newest_verified
         evidence = {
             "store": facts.store,
             "snapshot_id": _newest_verified_id(facts),
-            "said_at": exact_time_document(newest.summary.taken_at) if newest is not None else None,
-            "now": exact_time_document(now),
+            "said_at": format_rfc3339_exact(newest.summary.taken_at) if newest is not None else None,
+            "now": format_rfc3339_exact(now),
         }
         yield _match_from_evaluation(evaluation, evidence)
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "snapshot.stale",
         "warning, critical, info",
         "The newest verified snapshot is older than 1.5 schedule intervals. The severity is `critical` after two "
@@ -250,9 +256,9 @@ def clock(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
         "Run `etcd-dr snapshot list` to find the cause, and `etcd-dr snapshot save` to take a snapshot.",
     )
 )
-def stale(check: ClusterRound) -> Iterator[Found]:
+def stale_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
     facts = check.snapshots
-    evaluation = _too_old(check.snapshots, check.now)
+    evaluation = _evaluate_stale_snapshot(check.snapshots, check.now)
     if facts is not None and evaluation is not None and evaluation.age is not None:
         evidence: dict[str, EvidenceValue] = {
             "store": facts.store,
@@ -260,34 +266,38 @@ def stale(check: ClusterRound) -> Iterator[Found]:
             "age_seconds": round(evaluation.age.total_seconds()),
             "interval_seconds": _rounded_seconds(facts.interval),
         }
-        yield _match_from_evaluation(evaluation.where_watched(is_watched=facts.is_watched), evidence)
+        yield _match_from_evaluation(evaluation.with_external_hint(is_external=facts.uses_external_backups), evidence)
 
 
-def _too_old(facts: SnapshotFacts | None, now: datetime) -> Judgement | None:
-    if facts is None or facts.failure is not None or facts.proven_at is None:
+def _evaluate_stale_snapshot(facts: SnapshotFacts | None, now: datetime) -> BackupEvaluation | None:
+    if facts is None or facts.failure is not None or facts.newest_verified_taken_at is None:
         return None
-    if facts.catalogue.new_beginning is not None:
+    if facts.catalog.unresolved_reset is not None:
         # The cluster was bootstrapped again with empty data, so a newer snapshot would not help.
         return None
-    evaluation = judge_age(
-        facts.proven_at, now=now, interval=facts.interval, thresholds=facts.thresholds, is_external=facts.is_watched
+    evaluation = evaluate_age(
+        facts.newest_verified_taken_at,
+        now=now,
+        interval=facts.interval,
+        thresholds=facts.thresholds,
+        is_external=facts.uses_external_backups,
     )
     # If the age is unknown, the `snapshot.clock` finding explains why.
-    return None if evaluation.is_well or evaluation.age is None else evaluation
+    return None if evaluation.is_ok or evaluation.age is None else evaluation
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "snapshot.unreadable",
         "warning",
         "Some manifests or verification records in the store cannot be read.",
         "Run `etcd-dr snapshot list` to list the unreadable records.",
     )
 )
-def unreadable(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
-    if number := len(facts.catalogue.unreadable):
+def unreadable_records(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
+    if number := len(facts.catalog.unreadable):
         records = "1 manifest or verification record" if number == 1 else f"{number} manifests or verification records"
-        yield Found(
+        yield RuleMatch(
             f"cannot read {records} in the store",
             hint(
                 "etcd-dr leaves unreadable records unchanged. List the records and their errors:",
@@ -298,7 +308,7 @@ def unreadable(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "secrets.closed",
         "critical, warning",
         "The EncryptionConfiguration on disk differs from the one that kube-apiserver has loaded. If kube-apiserver "
@@ -308,22 +318,22 @@ def unreadable(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "the same name. Do not remove any key until every Secret has been rewritten.",
     )
 )
-def secrets_closed(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
-    undecryptable = closed_in(facts.catalogue)
+def undecryptable_secrets(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
+    undecryptable = newest_key_file_problem(facts.catalog)
     if undecryptable is not None:
         severity = Severity.CRITICAL if undecryptable.is_everywhere else Severity.WARNING
-        evidence = {"files": listing(undecryptable.files)}
-        yield Found(undecryptable.summary, undecryptable.next_step, evidence=evidence, severity=severity)
+        evidence = {"files": comma_separated(undecryptable.files)}
+        yield RuleMatch(undecryptable.summary, undecryptable.next_step, evidence=evidence, severity=severity)
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "drill.failed",
         "critical",
         "The last drill failed to restore its snapshot.",
         "Run `etcd-dr drill list` to see the drill's checks. Take another snapshot and run a drill with it.",
     ),
-    Code(
+    FindingCode(
         "drill.stale",
         "warning, info",
         "No drill has passed within `drill.max_age` (default: twice the `drill.cron` interval). A recovery from a "
@@ -332,36 +342,36 @@ def secrets_closed(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "Run `etcd-dr drill list` to see earlier results, and `etcd-dr drill run` to run a drill.",
     ),
 )
-def drills(facts: SnapshotFacts, now: datetime) -> Iterator[Found]:
+def drills(facts: SnapshotFacts, now: datetime) -> Iterator[RuleMatch]:
     if facts.failure is not None:
         return
-    catalogue = facts.catalogue
+    catalog = facts.catalog
     max_age = facts.drill_max_age
-    evaluation = judge_drills(catalogue, now=now, max_age=max_age, watching_since=facts.watching_since)
-    if catalogue.failed_drill is not None:
-        snapshot_id = str(catalogue.failed_drill[0].id)
+    evaluation = evaluate_drills(catalog, now=now, max_age=max_age, watching_since=facts.expected_since)
+    if catalog.failed_drill is not None:
+        snapshot_id = str(catalog.failed_drill[0].id)
         yield _match_from_evaluation(evaluation, {"store": facts.store, "snapshot_id": snapshot_id}, about=snapshot_id)
-    elif max_age is not None and not evaluation.is_well and catalogue.newest_proven is not None:
+    elif max_age is not None and not evaluation.is_ok and catalog.newest_verified is not None:
         evidence: dict[str, EvidenceValue] = {
             "store": facts.store,
-            "drilled_at": _format_timestamp(catalogue.last_good_drill_at),
+            "drilled_at": _format_timestamp(catalog.last_good_drill_at),
             "max_age_seconds": _rounded_seconds(evaluation.limit),
         }
         yield _match_from_evaluation(evaluation, evidence, code="drill.stale")
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "store.unreachable",
         "warning",
         "The store cannot be read, so the state of its snapshots is unknown.",
         "Run `etcd-dr snapshot list` to see the error.",
     )
 )
-def store_unreachable(check: ClusterRound) -> Iterator[Found]:
+def store_unreachable(check: ClusterCheck) -> Iterator[RuleMatch]:
     facts = check.snapshots
     if facts is not None and facts.failure is not None:
-        yield Found(
+        yield RuleMatch(
             f"cannot read the store, so the age of the snapshots is unknown: {facts.failure.message}",
             facts.failure.next_step
             or hint("List the snapshots to see the full error:", ShellCommand("etcd-dr snapshot list")),
@@ -370,7 +380,7 @@ def store_unreachable(check: ClusterRound) -> Iterator[Found]:
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "data.older_than_snapshot",
         "critical",
         "The running cluster is missing data that exists in a snapshot. The cluster was bootstrapped again with "
@@ -378,7 +388,7 @@ def store_unreachable(check: ClusterRound) -> Iterator[Found]:
         "Do not delete anything until you know the cause. Run `etcd-dr recover assess` to see which data is available.",
     )
 )
-def older_than_snapshot(check: ClusterRound) -> Iterator[Found]:
+def older_than_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
     """Report a cluster that has lost data since a snapshot was taken.
 
     The rule compares revisions, which normally never decrease. Neither a later snapshot of the remaining data nor a new
@@ -391,27 +401,31 @@ def older_than_snapshot(check: ClusterRound) -> Iterator[Found]:
         facts is None
         or not statuses
         or not all(status.revision for status in statuses)
-        or not check.quorum.verdict.is_held
+        or not check.quorum.verdict.has_quorum
     ):
         return
     leading = max(statuses, key=lambda status: (status.revision, status.raft_applied_index))
     revision = leading.revision
     cluster_id = leading.cluster_id
     applied_index = leading.raft_applied_index
-    last_good = facts.good
-    rebootstrap = facts.catalogue.new_beginning
-    was_rebootstrapped = lacks_its_data(
+    last_good = facts.baseline
+    rebootstrap = facts.catalog.unresolved_reset
+    was_rebootstrapped = is_from_reset_cluster(
         last_good, rebootstrap, cluster_id=cluster_id, revision=revision, entries=applied_index
     )
-    snapshot = last_good.summary if was_rebootstrapped and last_good else facts.highest.get(id_text(cluster_id))
+    snapshot = (
+        last_good.summary
+        if was_rebootstrapped and last_good
+        else facts.highest_revision_snapshots.get(format_etcd_id(cluster_id))
+    )
     if snapshot is None:
         return
     snapshot_revision = snapshot.revision
     age = time_since(snapshot.taken_at, now=check.now)
     # A very recent snapshot can be ahead of the member statuses. A gap of more than half of all revisions is too large
     # to be explained that way.
-    may_lag = revision <= snapshot_revision <= 2 * revision and snapshot.cluster_id == id_text(cluster_id)
-    if may_lag and age is not None and age < _SETTLED:
+    may_lag = revision <= snapshot_revision <= 2 * revision and snapshot.cluster_id == format_etcd_id(cluster_id)
+    if may_lag and age is not None and age < _MAX_FOLLOWER_LAG:
         return
     if was_rebootstrapped or revision < snapshot_revision:
         pin_hint = hint(
@@ -427,7 +441,7 @@ def older_than_snapshot(check: ClusterRound) -> Iterator[Found]:
                 "taken afterward:",
                 ShellCommand(f"etcd-dr snapshot pin {rebootstrap.first.id}"),
             )
-        yield Found(
+        yield RuleMatch(
             f"data loss: the cluster (revision {revision}) is missing data that is in snapshot {snapshot.id} (revision "
             f"{snapshot_revision})",
             hint(
@@ -449,7 +463,7 @@ def older_than_snapshot(check: ClusterRound) -> Iterator[Found]:
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "data.mass_deletion",
         "critical",
         "A large share of all keys was deleted. etcd-dr pinned the last snapshot from before the "
@@ -458,20 +472,20 @@ def older_than_snapshot(check: ClusterRound) -> Iterator[Found]:
         "runbooks/mass-deletion`. To acknowledge the deletion, run `etcd-dr snapshot unpin ID`.",
     )
 )
-def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
-    deletion = facts.trip
+def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
+    deletion = facts.mass_deletion
     if deletion is None:
         return
-    drop = deletion.fall
+    drop = deletion.drop
     location = f", mostly in {' and '.join(drop.namespaces)}" if drop.namespaces else ""
-    yield Found(
+    yield RuleMatch(
         f"mass deletion: {drop.percent:.0f}% of all keys were deleted{location} (from {drop.keys_before} at "
         f"{drop.before_at:%H:%M} to {drop.keys_after} at {drop.at:%Y-%m-%d %H:%M} UTC)",
         hint(
             f"Snapshot {deletion.snapshot_id} contains the deleted keys and is pinned. If the deletion was "
             "unintentional, stop the client that is deleting keys. See `etcd-dr docs mass-deletion` for the full "
             "procedure.",
-            undo_step(drop),
+            undo_hint(drop),
             "If the deletion was intentional, acknowledge it by unpinning the snapshot:",
             ShellCommand(f"etcd-dr snapshot unpin {deletion.snapshot_id}"),
         ),
@@ -479,7 +493,7 @@ def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
             "keys_before": drop.keys_before,
             "keys_after": drop.keys_after,
             "lost_percent": round(drop.percent, 1),
-            "namespaces": listing(drop.namespaces) or None,
+            "namespaces": comma_separated(drop.namespaces) or None,
             "pinned_id": deletion.snapshot_id,
             "next_id": deletion.next_id,
         },
@@ -487,17 +501,17 @@ def mass_deletion(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.cluster(
-    Code(
+    FindingCode(
         "data.keys_uncounted",
         "info",
         "The etcd role lacks permission to read all keys, so key counts are compared only when a snapshot is taken.",
         "Grant the role read permission on all keys, or set `tripwire.enabled: false`.",
     )
 )
-def keys_uncounted(check: ClusterRound) -> Iterator[Found]:
+def keys_uncounted(check: ClusterCheck) -> Iterator[RuleMatch]:
     failure = check.snapshots.keys_failure if check.snapshots is not None else None
     if failure is not None:
-        yield Found(
+        yield RuleMatch(
             "cannot detect mass deletions between snapshots because etcd-dr lacks permission to count keys: "
             f"{failure.message}",
             hint(
@@ -510,21 +524,21 @@ def keys_uncounted(check: ClusterRound) -> Iterator[Found]:
 
 
 @rule.nodes(
-    Code(
+    FindingCode(
         "backup.store",
         "warning",
         "The store cannot be read, so snapshots cannot be listed.",
         "Fix access to the store before you need it for a recovery.",
         "The store.",
     ),
-    Code(
+    FindingCode(
         "backup.none",
         "critical, warning, info",
         "There is no snapshot to recover from. The severity is the same as for `snapshot.never`.",
         "Take a snapshot now, before you attempt any repair.",
         "The list of snapshots in the store.",
     ),
-    Code(
+    FindingCode(
         "backup.old",
         "warning, critical, info",
         "The newest verified snapshot is too old. The age limits are the same as for `snapshot.stale`.",
@@ -532,28 +546,28 @@ def keys_uncounted(check: ClusterRound) -> Iterator[Found]:
         "The list of snapshots in the store.",
     ),
 )
-def backup(observation: ControlPlaneObservation) -> Iterator[Found]:
+def backup(observation: ControlPlaneObservation) -> Iterator[RuleMatch]:
     facts = observation.snapshots
     now = observation.taken_at
     if facts is None:
         return
     if facts.failure is not None:
-        yield Found(
+        yield RuleMatch(
             f"cannot read the store: {facts.failure.message}",
             facts.failure.next_step or hint("Check the store:", ShellCommand("etcd-dr snapshot list")),
             evidence={"error_code": facts.failure.code},
             code="backup.store",
         )
-    elif (evaluation := _nothing_proven(facts, now)) is not None:
+    elif (evaluation := _evaluate_missing_snapshot(facts, now)) is not None:
         next_step = hint(
             evaluation.next_step,
             "If etcd is not responding, copy its database file instead:",
             ShellCommand("etcd-dr snapshot save --disaster-copy"),
         )
         yield _match_from_evaluation(
-            replace(evaluation, next_step=next_step), {"count": len(facts.catalogue.snapshots)}, code="backup.none"
+            replace(evaluation, next_step=next_step), {"count": len(facts.catalog.snapshots)}, code="backup.none"
         )
-    elif (evaluation := _too_old(facts, now)) is not None and evaluation.age is not None:
+    elif (evaluation := _evaluate_stale_snapshot(facts, now)) is not None and evaluation.age is not None:
         evidence: dict[str, EvidenceValue] = {
             "snapshot": _newest_verified_id(facts),
             "age_hours": round(evaluation.age / timedelta(hours=1), 1),
@@ -562,13 +576,13 @@ def backup(observation: ControlPlaneObservation) -> Iterator[Found]:
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "objective.rpo_broken",
         "critical",
         "A recovery now would lose more data than `objectives.rpo` allows.",
         "Find out why snapshots are not being taken. See `etcd-dr docs runbooks/objectives`.",
     ),
-    Code(
+    FindingCode(
         "objective.rpo_at_risk",
         "warning",
         "The potential data loss will exceed `objectives.rpo` before the next snapshot is verified. This finding is "
@@ -576,7 +590,7 @@ def backup(observation: ControlPlaneObservation) -> Iterator[Found]:
         "Find out why snapshots are not being taken. See `etcd-dr docs runbooks/objectives`.",
     ),
 )
-def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
+def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     rpo = facts.objectives.rpo if facts.objectives else None
     if rpo is not None and rpo.status in (ObjectiveStatus.BROKEN, ObjectiveStatus.AT_RISK):
         evidence: dict[str, EvidenceValue] = {
@@ -586,11 +600,11 @@ def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
             "objective_seconds": _rounded_seconds(rpo.objective),
         }
         code = "objective.rpo_broken" if rpo.status is ObjectiveStatus.BROKEN else "objective.rpo_at_risk"
-        yield Found(rpo.reason, rpo.next_step, evidence=evidence, code=code)
+        yield RuleMatch(rpo.reason, rpo.next_step, evidence=evidence, code=code)
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "objective.schedule_too_slow",
         "warning",
         "The longest interval between scheduled snapshots, plus the time to take a snapshot, exceeds `objectives.rpo`.",
@@ -598,41 +612,41 @@ def rpo(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "increase `objectives.rpo`.",
     )
 )
-def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
+def schedule_too_slow(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     rpo = facts.objectives.rpo if facts.objectives else None
-    if rpo and rpo.schedule_is_too_slow and rpo.schedule_takes is not None and rpo.objective is not None:
+    if rpo and rpo.schedule_is_too_slow and rpo.max_scheduled_loss is not None and rpo.objective is not None:
         advice = "Set a more frequent schedule in schedule.cron or increase objectives.rpo."
-        if facts.may_record:
+        if facts.can_enable_change_log:
             advice = (
                 f"Enable continuous recording with `{RECORD_CHANGES}` in etcd-dr.yaml. Alternatively, set a more "
                 "frequent schedule in schedule.cron or increase objectives.rpo."
             )
-        yield Found(
-            f"the snapshot schedule allows up to {exceeding_duration(rpo.schedule_takes, rpo.objective)} of data "
-            f"loss even if every snapshot succeeds (RPO: {long_duration(rpo.objective)})",
+        yield RuleMatch(
+            f"the snapshot schedule allows up to {format_duration_over_limit(rpo.max_scheduled_loss, rpo.objective)} of data "
+            f"loss even if every snapshot succeeds (RPO: {format_prose_duration(rpo.objective)})",
             hint(f"{advice} For details, run:", ShellCommand("etcd-dr objectives")),
             evidence={
-                "schedule_seconds": rpo.schedule_takes.total_seconds(),
+                "schedule_seconds": rpo.max_scheduled_loss.total_seconds(),
                 "objective_seconds": rpo.objective.total_seconds(),
             },
         )
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "objective.rpo_budget_spent",
         "warning",
         "The RPO was missed for longer than `objectives.rpo_share` allows.",
         "Run `etcd-dr objectives` to see when the RPO was missed.",
     )
 )
-def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
+def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     history = facts.objectives.history if facts.objectives else None
     if history is None or history.budget_left is None or history.budget_left > 0 or not history.missed:
         return
-    yield Found(
-        f"the RPO was missed for a total of {long_duration(history.missed)} since {history.since:%Y-%m-%d}, which "
-        f"exhausts the error budget of {long_duration(history.allowed)}",
+    yield RuleMatch(
+        f"the RPO was missed for a total of {format_prose_duration(history.missed)} since {history.since:%Y-%m-%d}, which "
+        f"exhausts the error budget of {format_prose_duration(history.allowed)}",
         hint(
             "Show the RPO history and the longest gap:",
             ShellCommand("etcd-dr objectives"),
@@ -649,27 +663,27 @@ def budget_spent(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "objective.rto_broken",
         "warning",
         "Restoring the current database would take longer than `objectives.rto`.",
         "Find out which phase of the restore is slow. See `etcd-dr docs runbooks/objectives`.",
     ),
-    Code(
+    FindingCode(
         "objective.rto_at_risk",
         "warning",
         "A restore would take at least 80% of `objectives.rto`, or a drill has failed since the restore time was "
         "measured.",
         "Find out which phase of the restore is slow. See `etcd-dr docs runbooks/objectives`.",
     ),
-    Code(
+    FindingCode(
         "objective.rto_unmeasured",
         "info",
         "No drill has measured how long a restore takes.",
         "Run `etcd-dr drill run` to measure it.",
     ),
 )
-def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
+def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     rto = facts.objectives.rto if facts.objectives else None
     if rto is not None and rto.status in _RTO_CODES:
         evidence: dict[str, EvidenceValue] = {
@@ -679,61 +693,61 @@ def rto(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
             "objective_seconds": _rounded_seconds(rto.objective),
             "basis": rto.basis.value if rto.basis is not None else None,
         }
-        yield Found(rto.reason, rto.next_step, evidence=evidence, code=_RTO_CODES[rto.status])
+        yield RuleMatch(rto.reason, rto.next_step, evidence=evidence, code=_RTO_CODES[rto.status])
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "changes.stopped",
         "warning, info",
         "Continuous recording is enabled, but no changes are being recorded. If recording is disabled and the store "
         "still has an inactive change log, the severity is `info`.",
-        _RUNBOOK,
-        _CHECKED,
+        _CHANGE_LOG_REMEDY,
+        _CHANGE_LOG_CHECK,
     ),
-    Code(
+    FindingCode(
         "changes.behind",
         "warning",
         "The change log has not been updated for three minutes or six recording intervals (`changes.interval`), "
         "whichever is longer. Changes since the last update are not backed up in any store.",
-        _RUNBOOK,
-        _CHECKED,
+        _CHANGE_LOG_REMEDY,
+        _CHANGE_LOG_CHECK,
     ),
-    Code(
+    FindingCode(
         "changes.gap",
         "warning, info",
         "The change log has a gap, so point-in-time recovery is not possible for that period. The severity is "
         "`warning` until the next snapshot closes the gap, and then `info` for one day.",
         "To restore data from within the gap, you need a snapshot. Run `etcd-dr snapshot list` to find one.",
-        _CHECKED,
+        _CHANGE_LOG_CHECK,
     ),
-    Code(
+    FindingCode(
         "changes.disagrees",
         "warning",
         "The change log did not match a snapshot in the most recent comparison. The affected part of the change log "
         "will not be used for a recovery.",
         "The snapshot's verification results are still valid. For possible causes, see `etcd-dr docs "
         "runbooks/changes`.",
-        _CHECKED,
+        _CHANGE_LOG_CHECK,
     ),
-    Code(
+    FindingCode(
         "changes.waiting",
         "warning",
         "The upload backlog on disk has reached 80% of `changes.max_waiting_bytes`. If the backlog reaches the "
         "limit, the queued changes are discarded.",
         "Find out why uploads to the store fail. See `etcd-dr docs runbooks/store`.",
-        _CHECKED,
+        _CHANGE_LOG_CHECK,
     ),
 )
-def log_of_changes(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
+def change_log(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
     if facts.changes is None:
         return
-    verified_at = facts.proven_at or (facts.changes.times[-1].since if facts.changes.times else None)
-    yield from map(_match_from_finding, judge_changes(facts.changes, proven_at=verified_at))
+    verified_at = facts.newest_verified_taken_at or (facts.changes.windows[-1].since if facts.changes.windows else None)
+    yield from map(_match_from_finding, evaluate_change_log(facts.changes, newest_verified_at=verified_at))
 
 
 @rule.member(
-    Code(
+    FindingCode(
         "changes.lossy_member",
         "info",
         "Continuous recording is enabled, but etcd versions before 3.4.36 or 3.5.18 can drop watch events after a "
@@ -742,12 +756,12 @@ def log_of_changes(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "Upgrade the members to a newer patch release.",
     )
 )
-def lossy_member(check: ClusterRound, _endpoint: EndpointObservation, status: MemberStatus) -> Iterator[Found]:
+def lossy_member(check: ClusterCheck, _endpoint: EndpointObservation, status: MemberStatus) -> Iterator[RuleMatch]:
     changes = check.snapshots.changes if check.snapshots is not None else None
     version = EtcdVersion.parse(status.version)
-    if changes is None or not changes.terms.is_enabled or version is None or not version.may_lose_events:
+    if changes is None or not changes.settings.is_enabled or version is None or not version.may_lose_events:
         return
-    yield Found(
+    yield RuleMatch(
         f"etcd {version} can silently drop watch events after a compaction; if it does, the next snapshot detects a "
         "gap in the change log",
         "Upgrade the member to the latest patch release of its minor version.",
@@ -756,32 +770,32 @@ def lossy_member(check: ClusterRound, _endpoint: EndpointObservation, status: Me
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "snapshot.vanished",
         "critical",
         "A signed record refers to a snapshot that is missing from the store, and there is no record of its deletion.",
         "Look for the snapshot in the bucket's older object versions, and find out who has delete permission. See "
         "`etcd-dr docs runbooks/signatures`.",
     ),
-    Code(
+    FindingCode(
         "signature.broken",
         "critical",
         "A snapshot's signature does not match its contents or its location. The snapshot was modified or copied.",
         "Do not use the snapshot until you know who wrote to the store. See `etcd-dr docs runbooks/signatures`.",
     ),
-    Code(
+    FindingCode(
         "signature.untrusted",
         "warning",
         "A snapshot is signed by a key that is not trusted.",
         "If the key is yours, add it to `trust.signers`.",
     ),
-    Code(
+    FindingCode(
         "signature.missing",
         "warning",
         "Unsigned snapshots were added after signing was enabled.",
         "Set `trust.signing_key` wherever snapshots are taken, and find out who else can write to the store.",
     ),
-    Code(
+    FindingCode(
         "signature.older",
         "info",
         "Some snapshots were taken before signing was enabled. etcd-dr does not select them automatically until you "
@@ -789,40 +803,40 @@ def lossy_member(check: ClusterRound, _endpoint: EndpointObservation, status: Me
         "Review the snapshots, then sign them with `etcd-dr snapshot sign --all`.",
     ),
 )
-def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
-    for evaluation in judge_signatures(facts.catalogue):
+def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
+    for evaluation in evaluate_signatures(facts.catalog):
         ids = evaluation.snapshot_ids
         evidence: dict[str, EvidenceValue] = {
             "store": facts.store,
             "snapshots": len(ids),
-            "snapshot_ids": listing(ids[:_MOST_NAMED]),
+            "snapshot_ids": comma_separated(ids[:_MAX_LISTED_IDS]),
         }
         yield _match_from_evaluation(evaluation, evidence)
 
 
 @rule.store(
-    Code(
+    FindingCode(
         "watch.bad_files",
         "critical, warning, info",
         "The newest external backups are unusable: they are empty, truncated, or encrypted for a key that is not "
         "available. The severity is `warning` for a single file, and `info` if a newer file is valid.",
         "Run `etcd-dr watch` to see the problem with each file.",
     ),
-    Code(
+    FindingCode(
         "watch.padded",
         "warning, info",
         "An external backup is intact, but `etcdutl snapshot restore` rejects it because of extra bytes before or "
         "after the snapshot. The severity is `info` if the newest valid backup is not affected.",
         "Run the suggested command to create a clean copy, and fix the backup job that adds the extra bytes.",
     ),
-    Code(
+    FindingCode(
         "watch.several_clusters",
         "warning",
         "The backup files have no cluster members in common. Either several clusters write to the same folder, or "
         "all nodes were replaced.",
         "Give each cluster its own folder, and set the store's `prefix` to that folder.",
     ),
-    Code(
+    FindingCode(
         "watch.server_token",
         "warning, info",
         "Restoring a k3s or RKE2 backup requires the server token, and the token in `watch.token_file` does not "
@@ -830,8 +844,11 @@ def signatures(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
         "Keep a copy of the token outside the cluster, and check it with `etcd-dr watch --token-file FILE`.",
     ),
 )
-def watched_files(facts: SnapshotFacts, _now: datetime) -> Iterator[Found]:
-    if facts.watched is None or facts.failure is not None:
+def external_backups(facts: SnapshotFacts, _now: datetime) -> Iterator[RuleMatch]:
+    if facts.external_backups is None or facts.failure is not None:
         return
-    yield from map(_match_from_finding, judge_files(facts.watched, good_at=facts.proven_at))
-    yield from map(_match_from_finding, judge_padding(facts.catalogue))
+    yield from map(
+        _match_from_finding,
+        evaluate_external_files(facts.external_backups, last_good_at=facts.newest_verified_taken_at),
+    )
+    yield from map(_match_from_finding, evaluate_padding(facts.catalog))

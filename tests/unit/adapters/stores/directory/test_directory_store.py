@@ -156,7 +156,7 @@ def test_upload_of_a_dead_process_says_when_it_began(store: DirectoryObjectStore
     (found,) = store.unfinished_uploads("v1/prod/")
     store.abort_unfinished(found)
 
-    assert (found.key, found.begun_at.isoformat()) == ("v1/prod/data", "2026-08-20T03:00:00+00:00")
+    assert (found.key, found.started_at.isoformat()) == ("v1/prod/data", "2026-08-20T03:00:00+00:00")
     assert everything_below(root) == []
 
 
@@ -165,7 +165,7 @@ def test_only_uploads_of_ours_can_be_ended(store: DirectoryObjectStore, root: Pa
     (root / "kept").write_text("kept")
 
     with pytest.raises(StoreError):
-        store.abort_unfinished(UnfinishedUpload(key="kept", token=token, begun_at=SystemClock().now()))
+        store.abort_unfinished(UnfinishedUpload(key="kept", token=token, started_at=SystemClock().now()))
 
     assert (root / "kept").exists()
 
@@ -175,7 +175,7 @@ def test_lost_answer_of_a_link_is_no_failure(root: Path) -> None:
     upload = DirectoryUpload(FileTree(root), "v1/a", token=TOKEN, has_links=True)
     upload.write(b"x")
     (root / "v1").mkdir()
-    os.link(root.joinpath(*upload.hidden_path), root / "v1" / "a")
+    os.link(root.joinpath(*upload.staging_path), root / "v1" / "a")
 
     stored = upload.commit()
 
@@ -247,7 +247,7 @@ def test_folders_that_come_and_go_disturb_nobody(store: DirectoryObjectStore) ->
 )
 def test_what_the_system_says_becomes_the_right_kind(number: int, kind: type[StoreError], hint: str) -> None:
     """With a command to look further, in which the path is quoted."""
-    error = FileTree(Path("/my store")).translated(OSError(number, os.strerror(number)), "a")
+    error = FileTree(Path("/my store")).to_store_error(OSError(number, os.strerror(number)), "a")
 
     assert type(error) is kind
     assert hint in error.next_step

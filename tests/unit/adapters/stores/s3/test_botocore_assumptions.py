@@ -12,7 +12,7 @@ from pathlib import Path
 import certifi
 import pytest
 
-from etcd_dr.adapters.stores.s3.transport import PatientConnection
+from etcd_dr.adapters.stores.s3.transport import IdleTimeoutConnection
 from etcd_dr.errors import StoreMisconfigured
 from real.peers.particular_s3 import ParticularS3, server_tls, serving
 from real.store_settings import ServedBucket
@@ -30,13 +30,13 @@ def clean_environment(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
 def read_timeouts(monkeypatch: pytest.MonkeyPatch) -> list[float | None]:
     """Record the socket timeout of each response that is read through the custom connection class."""
     timeouts: list[float | None] = []
-    getresponse = PatientConnection.getresponse
+    getresponse = IdleTimeoutConnection.getresponse
 
-    def record_timeout(connection: PatientConnection) -> http.client.HTTPResponse:
+    def record_timeout(connection: IdleTimeoutConnection) -> http.client.HTTPResponse:
         timeouts.append(connection.sock.gettimeout())
         return getresponse(connection)
 
-    monkeypatch.setattr(PatientConnection, "getresponse", record_timeout)
+    monkeypatch.setattr(IdleTimeoutConnection, "getresponse", record_timeout)
     return timeouts
 
 

@@ -18,7 +18,13 @@ import pytest
 import urllib3.exceptions
 
 from etcd_dr.adapters.stores.s3 import failures
-from etcd_dr.adapters.stores.s3.failures import BY_ANSWER, BY_CLASS, MEANINGS, Meaning, meaning_of_class
+from etcd_dr.adapters.stores.s3.failures import (
+    BY_CLASS,
+    BY_CODE,
+    ERROR_MAPPINGS,
+    S3ErrorMapping,
+    find_exception_mapping,
+)
 from etcd_dr.config.stores import S3Section
 from etcd_dr.errors import (
     ObjectExists,
@@ -37,7 +43,7 @@ SECTION = S3Section(bucket="backups", endpoint="https://s3.example:9000", region
 
 
 def translated(error: Exception, *, operation: str = "put_object", key: str = "v1/prod/it's data") -> StoreError:
-    return failures.translated(error, section=SECTION, operation=operation, key=key, now=NOW)
+    return failures.translate_error(error, section=SECTION, operation=operation, key=key, now=NOW)
 
 
 def answer(said: str, headers: dict[str, str] | None = None, **elements: str) -> boto.ClientError:
@@ -56,20 +62,20 @@ def test_every_class_of_botocore_and_urllib3_has_one_meaning() -> None:
     errors = {kind for kind in classes if issubclass(kind, Exception) and not issubclass(kind, Warning)}
     no_failures = {boto.BotoCoreError, boto.ClientError, urllib3.exceptions.MessageDefect}  # root, answers, about mail
 
-    assert {kind for kind in errors - no_failures if meaning_of_class(kind) is None} == set()
+    assert {kind for kind in errors - no_failures if find_exception_mapping(kind) is None} == set()
     assert BY_CLASS.keys() - {name for module in modules for name in vars(module)} == set()
-    assert len(BY_ANSWER) == sum(len(meaning.answers.split()) for meaning in MEANINGS)
-    assert len(BY_CLASS) == sum(len(meaning.raised.split()) for meaning in MEANINGS)
+    assert len(BY_CODE) == sum(len(meaning.codes.split()) for meaning in ERROR_MAPPINGS)
+    assert len(BY_CLASS) == sum(len(meaning.exception_names.split()) for meaning in ERROR_MAPPINGS)
 
 
-@pytest.mark.parametrize("meaning", MEANINGS, ids=lambda meaning: meaning.message[:30])
-def test_every_meaning_makes_a_whole_sentence(meaning: Meaning) -> None:
-    said = [answer(f"{word if word.isdigit() else 400} {word}") for word in meaning.answers.split()[:1]]
-    raised = [type(name, (Exception,), {})("because") for name in meaning.raised.split()[:1]]
+@pytest.mark.parametrize("meaning", ERROR_MAPPINGS, ids=lambda meaning: meaning.message[:30])
+def test_every_meaning_makes_a_whole_sentence(meaning: S3ErrorMapping) -> None:
+    said = [answer(f"{word if word.isdigit() else 400} {word}") for word in meaning.codes.split()[:1]]
+    raised = [type(name, (Exception,), {})("because") for name in meaning.exception_names.split()[:1]]
 
     error = translated((said + raised)[0])
 
-    assert type(error) is meaning.kind
+    assert type(error) is meaning.error_type
     assert all(text and "{" not in text for text in (error.message, error.next_step))
     assert error.subject == "s3://backups/v1/prod/it's data"
 

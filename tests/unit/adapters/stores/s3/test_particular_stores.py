@@ -11,10 +11,10 @@ from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.domain.retention.policy import RetentionPolicy
 from etcd_dr.errors import ObjectExists, ObjectLocked, StoreDenied, StoreError, StoreMisconfigured
 from etcd_dr.workflows.archive import Archive
-from etcd_dr.workflows.snapshots.catalogue import read_catalogue
+from etcd_dr.workflows.snapshots.catalog import read_catalog
 from etcd_dr.workflows.snapshots.commit import commit_snapshot
 from etcd_dr.workflows.snapshots.retention import apply_retention
-from fakes.catalogue import snapshot
+from fakes.catalog import snapshot
 from fakes.context import fake_context
 from real.peers import particular_s3 as habits
 from real.peers.particular_s3 import Habit, keeps_versions, refuses
@@ -93,11 +93,11 @@ def test_retention_goes_on_behind_what_a_lock_rule_keeps(bucket: ServedBucket) -
     )
     for made in (locked, free, newest):
         archive.store.put(layout.data(made.id), b"x" * made.manifest.stored_size_bytes, if_absent=True)
-        commit_snapshot(archive, made.manifest, made.proofs)
+        commit_snapshot(archive, made.manifest, made.verifications)
 
-    outcome = apply_retention(archive, read_catalogue(archive), policy=RetentionPolicy(keep_last=1))
+    outcome = apply_retention(archive, read_catalog(archive), policy=RetentionPolicy(keep_last=1))
 
-    assert [spared.snapshot_id for spared in outcome.refused] == [locked.id]
+    assert [spared.snapshot_id for spared in outcome.locked] == [locked.id]
     assert [decision.id for decision in outcome.removed] == [free.id]
 
 

@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from etcd_dr.adapters.stores.s3.upload import LARGEST_PART_BYTES, MAX_PARTS, PartSender, part_size_bytes
+from etcd_dr.adapters.stores.s3.upload import MAX_PART_BYTES, MAX_PARTS, PartSender, part_size_bytes
 from etcd_dr.errors import StoreUnreachable
 
 MIB = 1024 * 1024
@@ -21,7 +21,7 @@ def test_ten_thousand_parts_hold_the_largest_object() -> None:
     assert sizes == sorted(sizes)
     assert set(sizes[:5000]) == {16 * MIB}, "for any etcd memory does not grow"
     assert (sizes[5000], sizes[5500]) == (32 * MIB, 64 * MIB)
-    assert max(sizes) <= LARGEST_PART_BYTES
+    assert max(sizes) <= MAX_PART_BYTES
 
 
 def sent(number: int, body: bytearray) -> dict[str, object]:

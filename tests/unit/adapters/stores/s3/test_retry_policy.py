@@ -51,7 +51,7 @@ def test_outage_of_half_a_minute_costs_no_snapshot(bucket: ServedBucket) -> None
     for number in range(1, len(bucket.requests) + 1):
         bucket.habits = [outage(bucket.clock, at_request=number)]
         bucket.objects.clear()
-        store._seen = None
+        store._probe_result = None
 
         save_snapshot(store)
 
@@ -162,7 +162,7 @@ def test_part_of_an_aborted_upload_is_not_tried_again(bucket: ServedBucket) -> N
 
     pending.abort()
     is_aborted.set()
-    pending._sender._threads.shutdown()
+    pending._sender._executor.shutdown()
 
     assert sum("partNumber" in asked.query for asked in bucket.requests) == 1
     assert bucket.uploads == {}
@@ -172,8 +172,8 @@ def test_small_request_has_a_third_of_its_time_for_each_silence_and_no_more_than
     """So that `call_timeout` holds for a store that says nothing. Bytes may stand still for as long as configured."""
     policy = RetryPolicy.for_calls(DEFAULTS)
 
-    assert policy == RetryPolicy(silence_seconds=10.0, attempts=5, budget_seconds=30.0)
-    assert [policy.silence_of_try(spent_seconds=spent) for spent in (0, 26)] == [10, 4]
-    assert policy.pause_after(2, spent_seconds=20.5, last_seconds=10) is None
-    assert RetryPolicy.for_objects(DEFAULTS) == RetryPolicy(silence_seconds=30.0, attempts=5)
+    assert policy == RetryPolicy(idle_timeout_seconds=10.0, attempts=5, budget_seconds=30.0)
+    assert [policy.attempt_timeout(elapsed_seconds=spent) for spent in (0, 26)] == [10, 4]
+    assert policy.retry_delay(2, elapsed_seconds=20.5, last_attempt_seconds=10) is None
+    assert RetryPolicy.for_transfers(DEFAULTS) == RetryPolicy(idle_timeout_seconds=30.0, attempts=5)
     assert DEFAULTS.connect_timeout.total_seconds() == 5

@@ -12,7 +12,7 @@ import pytest
 from etcd_dr.adapters.stores.s3 import S3ObjectStore
 from etcd_dr.adapters.stores.s3.bucket import S3Bucket
 from etcd_dr.adapters.stores.s3.client import open_session
-from etcd_dr.adapters.stores.s3.credentials import FileCredentials, uses_files
+from etcd_dr.adapters.stores.s3.credentials import FileCredentials, uses_credential_files
 from etcd_dr.config.stores import S3Section
 from etcd_dr.errors import ConfigError, StoreMisconfigured
 from etcd_dr.hints import hint_commands
@@ -59,17 +59,17 @@ def test_settings_arrive_at_the_client_and_on_objects() -> None:
     patience = {"connect_timeout": "2s", "read_timeout": "1m", "attempts": 7}
     bucket = opened(**way, **patience, storage_class="STANDARD_IA", tags={"team": "a", "cost": "b"}, checksums="md5")
 
-    client, created = bucket._client, bucket.for_creation(mark="m")
+    client, created = bucket._client, bucket.creation_parameters(write_id="m")
 
     assert bucket.url() == "s3://backups/"
     assert (client.meta.endpoint_url, client.meta.region_name) == ("https://s3.example:9000", "eu-1")
     assert client.meta.config.s3["addressing_style"] == "virtual"
     assert client._endpoint.http_session._verify == certifi.where()
     assert (created["StorageClass"], created["Tagging"]) == ("STANDARD_IA", "cost=b&team=a")
-    assert bucket.checksums.sending(lambda kind: kind) == "md5"
+    assert bucket.checksums.send(lambda kind: kind) == "md5"
     assert client.meta.config.max_pool_connections > 5
-    assert (bucket.for_calls.attempts, bucket.for_objects.attempts) == (7, 7)
-    assert (client.meta.config.connect_timeout, bucket.for_objects.silence_seconds) == (2.0, 60.0)
+    assert (bucket.call_policy.attempts, bucket.transfer_policy.attempts) == (7, 7)
+    assert (client.meta.config.connect_timeout, bucket.transfer_policy.idle_timeout_seconds) == (2.0, 60.0)
 
 
 @pytest.mark.parametrize("endpoint", [None, "https://s3.example:9000"])
@@ -104,9 +104,9 @@ def test_objects_are_encrypted_and_locked_as_configured(fields: dict[str, object
 
     bucket = opened(**fields)
 
-    assert bucket.for_creation(mark="m") == {"Metadata": {"etcd-dr-write": "m"}, **sent}
-    assert bucket.encryption() == (sent if "sse" in fields else {})
-    assert bucket.access == (sent if sent == OWN_KEY else {})
+    assert bucket.creation_parameters(write_id="m") == {"Metadata": {"etcd-dr-write": "m"}, **sent}
+    assert bucket.encryption_parameters() == (sent if "sse" in fields else {})
+    assert bucket.sse_c_parameters == (sent if sent == OWN_KEY else {})
     assert section(**fields).locks_objects is bool(sent and "sse" not in fields)
 
 
@@ -212,11 +212,11 @@ def test_change_of_the_file_is_followed_and_half_a_file_or_none_keeps_the_keys()
 
 def test_keys_of_the_environment_count_where_no_named_file_is_there(environment: pytest.MonkeyPatch) -> None:
     """The configuration of a pod names its mounts, and somebody uses it on their own machine."""
-    assert uses_files(section(**PAIR))
+    assert uses_credential_files(section(**PAIR))
     environment.setenv("AWS_ACCESS_KEY_ID", "x")
-    assert not uses_files(section(**PAIR))
+    assert not uses_credential_files(section(**PAIR))
     write({"s": "secret"})
-    assert uses_files(section(**PAIR))
+    assert uses_credential_files(section(**PAIR))
 
 
 def test_chain_is_asked_for_the_configured_profile() -> None:

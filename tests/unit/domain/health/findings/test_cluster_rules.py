@@ -12,8 +12,8 @@ from typing import Any
 
 import pytest
 
-from etcd_dr.domain.health.cluster_check import ClusterRound
-from etcd_dr.domain.health.findings.evaluation import codes_of
+from etcd_dr.domain.health.cluster_check import ClusterCheck
+from etcd_dr.domain.health.findings.evaluation import finding_codes
 from etcd_dr.domain.members.observation import Observation
 from etcd_dr.hints import hint_parts
 from fakes.clock import MORNING
@@ -282,7 +282,7 @@ def test_rule_fires_with_its_severity_member_and_evidence(name: str) -> None:
     assert undocumented_evidence(code, found[0].evidence) == set(), "run this with RECORD=1, then make pages"
     assert len({each.identity for each in report.findings}) == len(report.findings)
     for each in found:
-        assert each.severity in codes_of(ClusterRound)[code].severities
+        assert each.severity in finding_codes(ClusterCheck)[code].severities
         assert each.summary
         assert not each.summary.endswith(".")
         assert "\n" not in each.summary
@@ -306,7 +306,9 @@ def test_store_is_judged_where_no_member_is_configured(name: str) -> None:
 
 def test_every_code_has_a_case() -> None:
     """Those on a StatefulSet have theirs in test_pod_rules.py."""
-    assert set(map(_code, CASES)) == {c for c in codes_of(ClusterRound) if not c.startswith(("statefulset.", "pod."))}
+    assert set(map(_code, CASES)) == {
+        c for c in finding_codes(ClusterCheck) if not c.startswith(("statefulset.", "pod."))
+    }
 
 
 def _code(name: str) -> str:

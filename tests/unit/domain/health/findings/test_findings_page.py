@@ -8,11 +8,11 @@ from importlib import import_module
 from pkgutil import iter_modules
 
 from etcd_dr.domain.health import findings
-from etcd_dr.domain.health.doctor import FORMER
-from etcd_dr.domain.health.findings.evaluation import RULES, codes_of
+from etcd_dr.domain.health.doctor import LEGACY_CODES
+from etcd_dr.domain.health.findings.evaluation import RULES, finding_codes
 from etcd_dr.domain.health.findings.rule import Rule
 from etcd_dr.domain.thresholds import Thresholds
-from tools.findings_page import PAGE, RELEASES_PAGE, page, releases_page
+from tools.findings_page import PAGE, RELEASES_PAGE, render_page, render_releases_page
 
 TEXT = PAGE.read_text(encoding="utf-8")
 DOCS = PAGE.parents[1]
@@ -21,23 +21,23 @@ ROW = re.compile(r"^\| `([a-z]+\.[a-z0-9_]+)` \| ([a-z, ]+) \| (.+) \| (.+) \|$"
 
 def test_page_is_made_from_the_rules() -> None:
     """After a change of the rules: make pages"""
-    assert page() == TEXT
-    assert releases_page() == RELEASES_PAGE.read_text(encoding="utf-8")
+    assert render_page() == TEXT
+    assert render_releases_page() == RELEASES_PAGE.read_text(encoding="utf-8")
 
 
 def test_every_code_has_exactly_one_row_and_every_runbook_that_is_linked_is_there() -> None:
     linked = set(re.findall(r"\(\.\./(runbooks/[a-z-]+\.md)\)", TEXT))
 
-    assert sorted(code for code, *_ in ROW.findall(TEXT)) == sorted(codes_of())
+    assert sorted(code for code, *_ in ROW.findall(TEXT)) == sorted(finding_codes())
     assert linked
     assert all((DOCS / path).is_file() for path in linked)
 
 
 def test_one_code_means_one_thing() -> None:
     """`--explain` does not ask for the platform, so rules that share a code share its words."""
-    codes = [*{code for rules in RULES.values() for rule in rules for code in rule.codes}, *FORMER]
+    codes = [*{code for rules in RULES.values() for rule in rules for code in rule.codes}, *LEGACY_CODES]
 
-    assert len(codes) == len(codes_of())
+    assert len(codes) == len(finding_codes())
 
 
 def test_every_rule_is_run() -> None:

@@ -15,18 +15,18 @@ import pytest
 from etcd_dr.domain.cluster import Alarm, Member
 from etcd_dr.domain.database import DatabasePeek, StoredVersions
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
-from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate, silent_members, with_reasons
+from etcd_dr.domain.health.findings.evaluation import evaluate, finding_codes, unreachable_members, with_log_causes
 from etcd_dr.domain.health.log_causes import CAUSES, LogCause
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.member_records import MemberRecords, RaftSnapshot
-from etcd_dr.domain.members.observation import Answer, ClockReading
+from etcd_dr.domain.members.observation import ClockReading, ProbeResult
 from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
-from etcd_dr.domain.nodes.etcd import ConfigFault, DataState, Launch, MissingDisk
+from etcd_dr.domain.nodes.etcd import ConfigFileFault, DataState, LaunchConfig, MissingDisk
 from etcd_dr.domain.nodes.report import (
     ContainerStatus,
-    DiskRoom,
+    DiskSpace,
     HostCertificate,
     NodeReport,
     PathStatus,
@@ -35,7 +35,7 @@ from etcd_dr.domain.nodes.report import (
 )
 from etcd_dr.domain.stored_membership import RaftMembers
 from etcd_dr.errors import Failure
-from fakes.catalogue import catalogue_of, snapshot
+from fakes.catalog import catalog_of, snapshot
 from fakes.etcd_logs import ETCD_LOGS
 from fakes.health_round import judged
 from fakes.observations import endpoint_of
@@ -43,9 +43,9 @@ from fakes.statefulset import SetDocuments
 from rows import rows
 
 NOW = datetime(2026, 8, 20, 12, tzinfo=UTC)
-LAUNCH = Launch("cp", "/var/lib/etcd", peer_urls=(), client_urls=())
+LAUNCH = LaunchConfig("cp", "/var/lib/etcd", peer_urls=(), client_urls=())
 EMPTY = DataState("/var/lib/etcd", exists=False)
-ROOM = DiskRoom(40 << 30, 50 << 30, 900_000, 1_000_000, "xfs")
+ROOM = DiskSpace(40 << 30, 50 << 30, 900_000, 1_000_000, "xfs")
 PKI = "/etc/kubernetes/pki/etcd"
 MEMBERS = tuple(Member(i, f"cp{i}", (f"https://10.0.0.{i}:2380",), (f"https://10.0.0.{i}:2379",)) for i in (1, 2, 3))
 INITIAL = ",".join(f"cp{i}=https://10.0.0.{i}:2380" for i in (1, 2, 3))
@@ -69,7 +69,7 @@ def settings(number: int, **more: str) -> dict[str, str]:
     return said | {name.replace("_", "-"): value for name, value in more.items()}
 
 
-def setup(number: int, **more: str) -> Launch:
+def setup(number: int, **more: str) -> LaunchConfig:
     said = settings(number, **more)
     return replace(LAUNCH, member_name=said["name"], settings=said)
 
@@ -107,9 +107,9 @@ def api_server(etcd_servers: str = "https://127.0.0.1:2379") -> PodManifest:
     return PodManifest("kube-apiserver.yaml", "kube-apiserver", "kube-apiserver", "", {"etcd-servers": etcd_servers})
 
 
-def pods(number: int, *more: PodManifest) -> Answer[tuple[PodManifest, ...]]:
+def pods(number: int, *more: PodManifest) -> ProbeResult[tuple[PodManifest, ...]]:
     etcd = PodManifest("etcd.yaml", "etcd", "etcd", "registry.k8s.io/etcd:3.5.30-0", settings(number))
-    return Answer((etcd, api_server(), *more))
+    return ProbeResult((etcd, api_server(), *more))
 
 
 def node(number: int, **more: Any) -> NodeReport:
@@ -126,7 +126,7 @@ def node(number: int, **more: Any) -> NodeReport:
         "etcd_version": "3.5.30",
         "kubelet": UnitState("kubelet.service", exists=True, active="active"),
         "runtime_units": (UnitState("containerd.service", exists=True, active="active"),),
-        "containers": Answer((ContainerStatus("etcd", "CONTAINER_RUNNING"),)),
+        "containers": ProbeResult((ContainerStatus("etcd", "CONTAINER_RUNNING"),)),
         "is_running": True,
         "process_uid": 0,
         "apiserver_runs": True,
@@ -191,13 +191,13 @@ NO_CONFIG: dict[str, Any] = {
     "etcd": None,
     "data": None,
     "why_unknown": "etcd is started with --config-file /etc/etcd.yml, which does not exist",
-    "config_fault": ConfigFault("/etc/etcd.yml", "does not exist", is_missing=True),
+    "config_fault": ConfigFileFault("/etc/etcd.yml", "does not exist", is_missing=True),
 }
 LOGLESS = data(3, has_wal=False, damage="there is a database and no WAL")
 NO_DISK = MissingDisk("/var/lib/etcd", "/var/lib/etcd")
 UNMOUNTED: dict[str, Any] = {**DOWN, "data": None, "disk": None, "data_paths": (), "missing_disk": NO_DISK}
-NO_ETCD_POD = Answer((api_server(),))
-V2_KEYS = RaftSnapshot(9, 2, RaftMembers(frozenset({1, 2, 3})), users_content=("/skydns",))
+NO_ETCD_POD = ProbeResult((api_server(),))
+V2_KEYS = RaftSnapshot(9, 2, RaftMembers(frozenset({1, 2, 3})), user_paths=("/skydns",))
 SIGNED_ELSEWHERE = {flag: {"issuer_key_id": "beef"} for flag in ("cert_file", "peer_cert_file")}
 TRUSTS_ANOTHER = {flag: {"key_id": "beef"} for flag in ("trusted_ca_file", "peer_trusted_ca_file")}
 QUOTA, LEARNER, STARTS = ETCD_LOGS["log.quota"], ETCD_LOGS["log.learner"], '{"msg":"starting an etcd server"}'
@@ -208,9 +208,9 @@ SITUATIONS = {
     "log.image": third(**DOWN, kubelet_log=('Error: ErrImagePull pod="kube-system/etcd-cp3"',)),
     "host.unreachable": seen(node(1), node(2), dead(3)),
     "host.denied": seen(node(1), node(2), dead(3, "node.denied")),
-    "host.incomplete": third(failure=Failure("node.unreachable", "no answer"), silent_at="containers"),
-    "pod.etcd_missing": third(manifests=NO_ETCD_POD, elsewhere=("/root/etcd.yaml",)),
-    "pod.claim_unseen": third(why_unknown="its keeper has no image", pods=SetDocuments().report()),
+    "host.incomplete": third(failure=Failure("node.unreachable", "no answer"), failed_section="containers"),
+    "pod.etcd_missing": third(manifests=NO_ETCD_POD, misplaced_manifests=("/root/etcd.yaml",)),
+    "pod.claim_unseen": third(unknown_reason="its keeper has no image", pods=SetDocuments().report()),
     "pod.twice": third(manifests=pods(3, PodManifest("etcd.yaml.bak", "etcd", "etcd"))),
     "pod.unreadable": third(manifests=pods(3, PodManifest("x.yaml", problem="is not YAML"))),
     "pod.other_directory": third(static_pod_path="/srv/manifests"),
@@ -222,13 +222,13 @@ SITUATIONS = {
     "etcd.readdressed": third(etcd=setup(3, initial_advertise_peer_urls="https://10.1.0.3:2380")),
     "etcd.same_identity": third(etcd=setup(3, name="cp2")),
     "host.kubelet": third(kubelet=UnitState("kubelet.service", exists=True, active="failed")),
-    "host.runtime": third(containers=Answer.failed(Failure("node", "crictl did not answer in time"))),
+    "host.runtime": third(containers=ProbeResult.failed(Failure("node", "crictl did not answer in time"))),
     "etcd.down": third(**DOWN),
-    "etcd.restarts": third(**DOWN, containers=Answer((ContainerStatus("etcd", "CONTAINER_EXITED", 7),))),
+    "etcd.restarts": third(**DOWN, containers=ProbeResult((ContainerStatus("etcd", "CONTAINER_EXITED", 7),))),
     "host.port_closed": third(listening=frozenset({2379})),
     "host.port_taken": third(is_running=False),
-    "apiserver.down": third(apiserver_runs=False),
-    "apiserver.etcd_servers": third(manifests=Answer((api_server("https://10.9.9.9:2379"),))),
+    "apiserver.down": third(is_apiserver_running=False),
+    "apiserver.etcd_servers": third(manifests=ProbeResult((api_server("https://10.9.9.9:2379"),))),
     "data.missing": third(data=EMPTY),
     "data.not_mounted": third(**UNMOUNTED),
     "data.damaged": third(data=LOGLESS),
@@ -254,7 +254,7 @@ SITUATIONS = {
     "host.renamed": seen(node(1), node(2), replace(node(3, hostname="rack7"), name="third")),
     "backup.store": seen(snapshots=SnapshotFacts("s3://b", failure=Failure("store.denied", "no"))),
     "backup.none": seen(snapshots=SnapshotFacts("s3://b")),
-    "backup.old": seen(snapshots=SnapshotFacts("s3://b", catalogue_of(snapshot(NOW - timedelta(days=3))))),
+    "backup.old": seen(snapshots=SnapshotFacts("s3://b", catalog_of(snapshot(NOW - timedelta(days=3))))),
 }
 
 
@@ -269,7 +269,7 @@ def found(observation: HostsObservation, code: str) -> Finding:
 
 def test_every_code_has_its_situation() -> None:
     """A rule that nothing triggers is no rule. Those on the store are a health round's (test_cluster_rules.py)."""
-    assert set(SITUATIONS) == codes_of(HostsObservation).keys() - codes_of(ClusterRound).keys()
+    assert set(SITUATIONS) == finding_codes(HostsObservation).keys() - finding_codes(ClusterCheck).keys()
 
 
 @pytest.mark.parametrize("code", SITUATIONS)
@@ -279,7 +279,7 @@ def test_situation_is_found_with_a_summary_and_a_next_step(code: str) -> None:
     assert finding.summary
     assert len(finding.next_step) > 20
     assert "{" not in finding.next_step
-    assert finding.severity in codes_of(HostsObservation)[code].severities
+    assert finding.severity in finding_codes(HostsObservation)[code].severities
 
 
 IMAGE = 'E0820 11:59:00.1 9 pod_workers.go:1301] "Error syncing pod" err="ErrImagePull" pod="kube-system/etcd-cp3"'
@@ -290,9 +290,9 @@ CONFIGURED = setup(3, config_file="/etc/etcd.yml")
 TWO_WITHOUT_CONFIG = seen(
     node(1, etcd=setup(1, config_file="/etc/etcd.yml")), node(2, **NO_CONFIG), node(3, **NO_CONFIG)
 )
-LOOPS = Answer((ContainerStatus("etcd", "CONTAINER_RUNNING", 7),))
+LOOPS = ProbeResult((ContainerStatus("etcd", "CONTAINER_RUNNING", 7),))
 UNIT = UnitState("etcd.service", exists=True, active="active")
-RESTARTS: dict[str, Any] = {"unit": replace(UNIT, active="activating", restarts=9), "containers": Answer()}
+RESTARTS: dict[str, Any] = {"unit": replace(UNIT, active="activating", restarts=9), "containers": ProbeResult()}
 
 EVERYTHING_FOUND = {
     "healthy nodes": (seen(), ""),
@@ -333,7 +333,7 @@ EVERYTHING_FOUND = {
         "log.wal_damaged",
     ),
     "a unit that systemd restarts": (
-        third("systemd", **DOWN, **RESTARTS, manifests=Answer(), kubelet=None),
+        third("systemd", **DOWN, **RESTARTS, manifests=ProbeResult(), kubelet=None),
         "etcd.restarts",
     ),
 }
@@ -344,10 +344,10 @@ def test_these_are_found_and_nothing_else(observation: HostsObservation, expecte
     assert set(codes(observation)) == set(expected.split())
 
 
-NO_YAML = ConfigFault("/etc/etcd.yml", "is not YAML at line 2: found a tab", line=2)
+NO_YAML = ConfigFileFault("/etc/etcd.yml", "is not YAML at line 2: found a tab", line=2)
 LOST, GONE, KEEP = QuorumVerdict.LOST_MAY_RETURN, "pod.etcd_missing", "^Do not stop or restart etcd"
 BY_SUDO = third(**DOWN, needs_sudo=True, login="ssh admin@10.0.0.3")
-HELD_OPEN = third(data=replace(EMPTY, is_held_open=True))
+HELD_OPEN = third(data=replace(EMPTY, has_deleted_open_files=True))
 BEGAN_ANEW, UNIT_BEGAN_ANEW = third(**UNMOUNTED | {"is_running": True}), third("systemd", **UNMOUNTED, unit=UNIT)
 
 ADVICE = {
@@ -387,7 +387,7 @@ ADVICE = {
     ),
     "but not where the data is gone": (SITUATIONS[GONE], GONE, "do not start etcd on this node", ""),
     "its data is where it says": (
-        without_manifest(elsewhere=("/root/etcd.yaml",)),
+        without_manifest(misplaced_manifests=("/root/etcd.yaml",)),
         GONE,
         "grep data-dir= /root/etcd.yaml",
         "",
@@ -437,7 +437,7 @@ def test_missing_manifest_is_brought_back_where_the_data_is(verdict: QuorumVerdi
 
     assert "--companions ./companions" in said
     assert "ssh 10.0.0.1 'cat /etc/kubernetes/manifests/etcd.yaml'" in said
-    assert "init phase etcd" not in said + codes_of()[GONE].remedy
+    assert "init phase etcd" not in said + finding_codes()[GONE].remedy
 
 
 @pytest.mark.parametrize(
@@ -538,7 +538,7 @@ def test_worst_comes_first_and_health_is_behind_the_nodes() -> None:
 
 @pytest.mark.parametrize("code", ["etcd.unreachable", "etcd.timeout", "etcd.tls", "etcd.denied"])
 def test_log_is_read_of_members_that_do_not_answer_and_of_none_that_refuses_our_login(code: str) -> None:
-    read = silent_members(judged(f"silence m2 code={code}"))
+    read = unreachable_members(judged(f"silence m2 code={code}"))
 
     assert list(read) == ([] if code == "etcd.denied" else [endpoint_of("m2")])
 
@@ -552,7 +552,7 @@ def test_only_what_ends_a_member_is_the_reason_of_its_silence(cause: str, reason
     etcd = replace(LAUNCH, member_name="m2", settings={"name": "m2", "advertise-client-urls": endpoint_of("m2")})
     stopped = NodeReport("node-2", etcd=etcd, log_tail=ETCD_LOGS[cause] * 2, is_running=False)
 
-    told = with_reasons(report, HostsObservation(report.taken_at, platform="systemd", nodes=(stopped,)))
+    told = with_log_causes(report, HostsObservation(report.taken_at, platform="systemd", nodes=(stopped,)))
 
     [before], [after] = report.by_code("member.unreachable"), told.by_code("member.unreachable")
     assert after.summary == before.summary + reason

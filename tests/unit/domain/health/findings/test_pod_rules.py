@@ -6,15 +6,15 @@ import re
 from dataclasses import replace
 from typing import Any
 
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import HostsObservation
-from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate
+from etcd_dr.domain.health.findings.evaluation import evaluate, finding_codes
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
-from etcd_dr.domain.members.observation import Answer
+from etcd_dr.domain.members.observation import ProbeResult
 from etcd_dr.domain.nodes.report import NodeReport
 from etcd_dr.errors import ApiDenied
 from etcd_dr.workflows.health.observe_pods import PodsObserver
-from fakes.catalogue import catalogue_of, snapshot
+from fakes.catalog import catalog_of, snapshot
 from fakes.clock import MORNING, FakeClock
 from fakes.health_round import told
 from fakes.observations import healthy
@@ -67,7 +67,7 @@ SETS = {
 def test_health_and_doctor_find_the_same(orders: str, expected: str, words: str) -> None:
     report = bend(Set(), orders).report()
 
-    found = evaluate(ClusterRound(healthy(), pods=Answer(report)))
+    found = evaluate(ClusterCheck(healthy(), pods=ProbeResult(report)))
 
     assert told(found) == expected
     assert all(words in f"{each.summary} {each.next_step}" for each in found[:1])
@@ -77,8 +77,8 @@ def test_health_and_doctor_find_the_same(orders: str, expected: str, words: str)
 
 @rows("revision, expected", {"restored": (900, "info"), "empty": (5000, "warning")})
 def test_new_claims_are_no_warning_where_the_old_revision_is_there(revision: int, expected: str) -> None:
-    stored = SnapshotFacts("store", catalogue_of(snapshot("2026-08-19T03:00:00Z", revision=revision)))
-    seen = ClusterRound(healthy(), snapshots=stored, pods=Answer(bend(Set(), "lose etcd-0 etcd-1").report()))
+    stored = SnapshotFacts("store", catalog_of(snapshot("2026-08-19T03:00:00Z", revision=revision)))
+    seen = ClusterCheck(healthy(), snapshots=stored, pods=ProbeResult(bend(Set(), "lose etcd-0 etcd-1").report()))
 
     assert f"{expected} statefulset.began_anew" in told(evaluate(seen))
 
@@ -108,12 +108,12 @@ def test_api_is_asked_for_volumes_when_claims_change_and_its_refusal_is_only_tol
         return replace(documents.report(), claims=dict(documents.claims))
 
     observer = PodsObserver(read, FakeClock(), wait_seconds=60)
-    answers = [observer.begin()() for orders in ("", "", "lose etcd-1", "claims.clear") if bend(documents, orders)]
+    answers = [observer.start()() for orders in ("", "", "lose etcd-1", "claims.clear") if bend(documents, orders)]
 
     assert asked == [True, False, False, True, False]
-    assert told(evaluate(ClusterRound(healthy(), pods=answers[-1]))) == "info statefulset.unread"
+    assert told(evaluate(ClusterCheck(healthy(), pods=answers[-1]))) == "info statefulset.unread"
 
 
 def test_every_code_on_a_set_has_a_row() -> None:
-    on_sets = {code for code in codes_of(ClusterRound) if code.startswith(("statefulset.", "pod."))}
+    on_sets = {code for code in finding_codes(ClusterCheck) if code.startswith(("statefulset.", "pod."))}
     assert on_sets - set(str(SETS).replace("'", " ").replace(",", " ").split()) == {"statefulset.unread"}

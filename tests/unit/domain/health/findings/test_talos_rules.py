@@ -17,13 +17,12 @@ import pytest
 from etcd_dr.documents.doctor import DoctorDocument
 from etcd_dr.domain.cluster import Alarm, Member, MemberList, MemberStatus
 from etcd_dr.domain.findings import Finding, Severity
-from etcd_dr.domain.health.cluster_check import ClusterRound
+from etcd_dr.domain.health.cluster_check import ClusterCheck
 from etcd_dr.domain.health.control_plane import TalosObservation
 from etcd_dr.domain.health.doctor import DoctorReport
-from etcd_dr.domain.health.findings.evaluation import codes_of, evaluate, with_round
+from etcd_dr.domain.health.findings.evaluation import evaluate, finding_codes, with_health_check
 from etcd_dr.domain.health.snapshot_facts import SnapshotFacts
 from etcd_dr.domain.members.observation import (
-    Answer,
     Certificate,
     CertificateRole,
     ClockReading,
@@ -33,6 +32,7 @@ from etcd_dr.domain.members.observation import (
     MemberMetrics,
     NodeReadiness,
     Observation,
+    ProbeResult,
     SigningRequest,
 )
 from etcd_dr.domain.nodes.etcd import DataState
@@ -41,27 +41,27 @@ from etcd_dr.domain.nodes.talos import (
     MANIFEST_STATUSES,
     STATIC_POD_STATUSES,
     STATIC_PODS,
-    MountUse,
+    MountUsage,
     ServiceEvent,
     ServiceReport,
     TalosReport,
     TalosResource,
     TalosVersion,
     etcd_quota_bytes,
-    started_with,
+    extra_flags,
 )
 from etcd_dr.domain.thresholds import Thresholds
 from etcd_dr.errors import AccessDenied, Failure
 from etcd_dr.hints import ShellCommand, hint_parts
-from fakes.catalogue import catalogue_of, snapshot
+from fakes.catalog import catalog_of, snapshot
 from fakes.etcd_logs import ETCD_LOGS
 from real.peers.talos.talosctl import parse
 from rows import rows
 
 NOW = datetime(2026, 8, 20, 12, tzinfo=UTC)
 MEMBERS = tuple(Member(i, f"cp-{i}", (f"https://10.0.0.{i}:2380",), (f"https://10.0.0.{i}:2379",)) for i in (1, 2, 3))
-SILENCE = Answer[Any].failed(Failure("etcd.timeout", "no answer within 5 s"))
-DENIED = Answer[Any].failed(Failure("etcd.denied", "ServiceList needs the role os:reader"))
+SILENCE = ProbeResult[Any].failed(Failure("etcd.timeout", "no answer within 5 s"))
+DENIED = ProbeResult[Any].failed(Failure("etcd.denied", "ServiceList needs the role os:reader"))
 MACHINES = tuple(
     TalosResource(
         CLUSTER_MEMBERS, f"cp-{i}", {"machineType": "controlplane", "hostname": f"cp-{i}", "addresses": [f"10.0.0.{i}"]}
@@ -75,39 +75,39 @@ PODS = tuple(
 
 def etcd(
     state: str = "Running", *messages: str, healthy: bool | None = True, age: float = 3600, **more: Any
-) -> Answer[Any]:
+) -> ProbeResult[Any]:
     """A node's services, with these events of etcd."""
     events = tuple(ServiceEvent(state, message, NOW - timedelta(seconds=age)) for message in messages)
     service = ServiceReport("etcd", state, healthy, events=events, **more)
-    return Answer((service, ServiceReport("kubelet", "Running", True)))
+    return ProbeResult((service, ServiceReport("kubelet", "Running", True)))
 
 
-def status(number: int, **more: Any) -> Answer[Any]:
+def status(number: int, **more: Any) -> ProbeResult[Any]:
     told = MemberStatus(0, number, 0, 2, 100, 100, 1, "3.6.7", 100 << 20, db_in_use_bytes=90 << 20, is_learner=False)
-    return Answer(replace(told, **more))
+    return ProbeResult(replace(told, **more))
 
 
 def node(number: int, **answers: Any) -> TalosReport:
     """A healthy node, with some answers of its own."""
     host = f"10.0.0.{number}"
     healthy: dict[str, Any] = {
-        "version": Answer(TalosVersion("v1.13.2", "metal")),
-        "machine_type": Answer("controlplane"),
+        "version": ProbeResult(TalosVersion("v1.13.2", "metal")),
+        "machine_type": ProbeResult("controlplane"),
         "services": etcd(),
-        "machine_status": Answer({"stage": "running", "status": {"ready": True, "unmetConditions": []}}),
-        "time_status": Answer({"synced": True}),
-        "clock": Answer(ClockReading(0.1, 0.05)),
-        "etcd_spec": Answer({"name": f"cp-{number}", "advertisedAddresses": [host]}),
-        "data_directory": Answer(DataState("/var/lib/etcd", exists=True, has_wal=True, database_bytes=100 << 20)),
-        "mounts": Answer((MountUse("/var", 50 << 30, 40 << 30),)),
-        "cluster_members": Answer(MACHINES),
-        "static_pods": Answer(PODS),
+        "machine_status": ProbeResult({"stage": "running", "status": {"ready": True, "unmetConditions": []}}),
+        "time_status": ProbeResult({"synced": True}),
+        "clock": ProbeResult(ClockReading(0.1, 0.05)),
+        "etcd_spec": ProbeResult({"name": f"cp-{number}", "advertisedAddresses": [host]}),
+        "data_directory": ProbeResult(DataState("/var/lib/etcd", exists=True, has_wal=True, database_bytes=100 << 20)),
+        "mounts": ProbeResult((MountUsage("/var", 50 << 30, 40 << 30),)),
+        "cluster_members": ProbeResult(MACHINES),
+        "static_pods": ProbeResult(PODS),
         "status": status(number),
-        "members": Answer(MEMBERS),
-        "quorum_read": Answer(0),
-        "alarms": Answer(()),
-        "kubernetes_authority": Answer("aa"),
-        "trustd": Answer(True),
+        "members": ProbeResult(MEMBERS),
+        "quorum_read": ProbeResult(0),
+        "alarms": ProbeResult(()),
+        "kubernetes_authority": ProbeResult("aa"),
+        "trustd": ProbeResult(True),
     }
     return TalosReport(f"{host}:50000", **{**healthy, **answers})
 
@@ -119,12 +119,12 @@ def asked(each: TalosReport) -> EndpointObservation:
         f"talos://{each.address}",
         status=each.status,
         status_again=each.status,
-        members=Answer(MemberList(0, listed.value) if listed.value else None, listed.failure),
+        members=ProbeResult(MemberList(0, listed.value) if listed.value else None, listed.failure),
         quorum_read=each.quorum_read,
         alarms=each.alarms,
         http=HttpProbe(
-            metrics=Answer(MemberMetrics(db_quota_bytes=float(etcd_quota_bytes(spec)))),
-            command_line=Answer(started_with(spec)),
+            metrics=ProbeResult(MemberMetrics(db_quota_bytes=float(etcd_quota_bytes(spec)))),
+            command_line=ProbeResult(extra_flags(spec)),
         ),
     )
 
@@ -132,9 +132,9 @@ def asked(each: TalosReport) -> EndpointObservation:
 def seen(*nodes: TalosReport, own: Certificate | None = None, **more: Any) -> TalosObservation:
     """All nodes, with the health round that the doctor makes meanwhile. `own` is our certificate."""
     nodes = nodes or (node(1), node(2), node(3))
-    told = Observation(NOW, tuple(map(asked, nodes)), own_certificates=Answer((own,) if own else ()))
-    cluster = ClusterRound(told, thresholds=Thresholds(), snapshots=more.get("snapshots"), platform="talos")
-    return with_round(TalosObservation(NOW, nodes, roles=("os:reader",), **more), cluster, evaluate(cluster))
+    told = Observation(NOW, tuple(map(asked, nodes)), local_certificates=ProbeResult((own,) if own else ()))
+    cluster = ClusterCheck(told, thresholds=Thresholds(), snapshots=more.get("snapshots"), platform="talos")
+    return with_health_check(TalosObservation(NOW, nodes, roles=("os:reader",), **more), cluster, evaluate(cluster))
 
 
 def third(**answers: Any) -> TalosObservation:
@@ -147,48 +147,50 @@ def all_with(**answers: Any) -> TalosObservation:
 
 
 def dead(number: int, code: str = "etcd.unreachable") -> TalosReport:
-    failed = Answer[Any].failed(Failure(code, "connection refused"))
+    failed = ProbeResult[Any].failed(Failure(code, "connection refused"))
     return TalosReport(f"10.0.0.{number}:50000", version=failed, status=failed, members=failed, quorum_read=failed)
 
 
 def members(*changed: Member) -> dict[str, Any]:
-    return {"members": Answer(changed)}
+    return {"members": ProbeResult(changed)}
 
 
-def kubernetes_status(*nodes: NodeReadiness, requests: tuple[SigningRequest, ...] = ()) -> Answer[KubernetesStatus]:
+def kubernetes_status(
+    *nodes: NodeReadiness, requests: tuple[SigningRequest, ...] = ()
+) -> ProbeResult[KubernetesStatus]:
     """What an API server says; without `nodes` all are ready."""
-    return Answer(
+    return ProbeResult(
         KubernetesStatus(nodes or tuple(NodeReadiness(f"cp-{i}", is_ready=True) for i in (1, 2, 3)), requests)
     )
 
 
-def controllers(line: str, *, times: int = 3) -> Answer[str]:
+def controllers(line: str, *, times: int = 3) -> ProbeResult[str]:
     """A log in which a controller says this again and again, the last time a moment ago."""
-    return Answer("".join(f"2026-08-20T11:59:5{n}.000Z WARN {line}\n" for n in range(times)))
+    return ProbeResult("".join(f"2026-08-20T11:59:5{n}.000Z WARN {line}\n" for n in range(times)))
 
 
-def complaints(words: str, *, minutes_ago: float, times: int = 3) -> Answer[str]:
+def complaints(words: str, *, minutes_ago: float, times: int = 3) -> ProbeResult[str]:
     """A log in which the kubelet said this, the last time so long ago."""
     last = (NOW - timedelta(minutes=minutes_ago)).timestamp() * 1000
-    return Answer("".join(f'{{"ts":{last - 1000 * n},"msg":"{words}"}}\n' for n in reversed(range(times))))
+    return ProbeResult("".join(f'{{"ts":{last - 1000 * n},"msg":"{words}"}}\n' for n in reversed(range(times))))
 
 
-def kubelet(state: str = "Running", *, minutes_ago: float) -> Answer[Any]:
+def kubelet(state: str = "Running", *, minutes_ago: float) -> ProbeResult[Any]:
     """The services, with a kubelet that has been in this state for so long."""
     event = ServiceEvent(state, f"{state} now", NOW - timedelta(minutes=minutes_ago))
-    return Answer((ServiceReport("kubelet", state, state == "Running" or None, events=(event,)),))
+    return ProbeResult((ServiceReport("kubelet", state, state == "Running" or None, events=(event,)),))
 
 
-def klog(words: str, *, minutes_ago: float, times: int = 3) -> Answer[str]:
+def klog(words: str, *, minutes_ago: float, times: int = 3) -> ProbeResult[str]:
     """The same from a kubelet that logs text."""
     at = NOW - timedelta(minutes=minutes_ago)
-    return Answer(f"E{at:%m%d %H:%M:%S.%f}    1842 kubelet.go:3336] {words}\n" * times)
+    return ProbeResult(f"E{at:%m%d %H:%M:%S.%f}    1842 kubelet.go:3336] {words}\n" * times)
 
 
-def history(*events: tuple[float, str, str]) -> Answer[Any]:
+def history(*events: tuple[float, str, str]) -> ProbeResult[Any]:
     """The services, with an etcd that had these events: minutes ago, state and text. It is not healthy now."""
     told = tuple(ServiceEvent(state, text, NOW - timedelta(minutes=ago)) for ago, state, text in events)
-    return Answer((ServiceReport("etcd", told[-1].state, False, "context deadline exceeded", events=told),))
+    return ProbeResult((ServiceReport("etcd", told[-1].state, False, "context deadline exceeded", events=told),))
 
 
 TALOSCTL = re.compile(r"talosctl (?:(?![;|()]| && | on each node|[.,:](?:\s|$)).)*")
@@ -201,10 +203,10 @@ LEARNER = (*MEMBERS[:2], replace(MEMBERS[2], is_learner=True))
 CRASH = 'Error running Process(["etcd"]), going to restart forever: task "etcd" failed: exit code 1'
 LOOPS = etcd("Waiting", CRASH, CRASH, healthy=False)
 PREPARES = etcd("Preparing", "Running pre state", healthy=None)
-NO_KUBELET = Answer((ServiceReport("kubelet", "Initialized"),))
+NO_KUBELET = ProbeResult((ServiceReport("kubelet", "Initialized"),))
 UNREADY = TalosResource(STATIC_POD_STATUSES, "kube-apiserver", {"conditions": [{"type": "Ready", "status": "False"}]})
 REMOVED = '{"ts":"2026-08-19T12:00:00Z","msg":"the member has been permanently removed from the cluster"}'
-EMPTY = {"data_directory": Answer(DataState("/var/lib/etcd", exists=True))}
+EMPTY = {"data_directory": ProbeResult(DataState("/var/lib/etcd", exists=True))}
 REFUSED = '"msg":"Failed to read pods from URL","v":0,"err":"invalid pod: [spec.containers: Required value]"\n'
 BEGINS = "[talos] 2026/08/20 11:00:00 service[etcd](Preparing): Running pre state"
 REQUEST = SigningRequest("csr-1", "kubernetes.io/kubelet-serving", "system:node:cp-3", NOW - timedelta(hours=1))
@@ -216,84 +218,89 @@ SITUATIONS: dict[str, Callable[[], TalosObservation]] = {
     "talos.nodes_unseen": lambda: seen(node(1), node(2)),
     "quorum.lost": lambda: all_with(services=LOOPS, **SILENT),
     "etcd.member_count": lambda: all_with(**members(*(replace(MEMBERS[0], id=i) for i in range(1, 8)))),
-    "etcd.views_differ": lambda: third(members=Answer(OTHERS)),
+    "etcd.views_differ": lambda: third(members=ProbeResult(OTHERS)),
     "etcd.ghost": lambda: all_with(**members(*MEMBERS, Member(9, "old", ("https://10.0.0.9:2380",), ()))),
     "etcd.learner": lambda: all_with(**members(*LEARNER)),
-    "etcd.readdressed": lambda: third(etcd_spec=Answer({"advertisedAddresses": ["10.9.9.9"]})),
+    "etcd.readdressed": lambda: third(etcd_spec=ProbeResult({"advertisedAddresses": ["10.9.9.9"]})),
     "etcd.not_bootstrapped": lambda: all_with(services=PREPARES, **EMPTY),
     "etcd.restore_failed": lambda: third(
         services=etcd("Failed", "Failed to run pre stage: error recovering from the snapshot: no space", healthy=None)
     ),
     "etcd.failed": lambda: third(services=etcd("Failed", "Failed to run pre stage: boom", healthy=None)),
     "etcd.crash_loop": lambda: third(services=LOOPS),
-    "etcd.forces_new_cluster": lambda: third(etcd_spec=Answer({"extraArgs": {"force-new-cluster": "true"}})),
+    "etcd.forces_new_cluster": lambda: third(etcd_spec=ProbeResult({"extraArgs": {"force-new-cluster": "true"}})),
     "etcd.removed": lambda: third(
-        services=LOOPS, etcd_log=Answer("the member has been permanently removed from the cluster")
+        services=LOOPS, etcd_log=ProbeResult("the member has been permanently removed from the cluster")
     ),
     **{
         code: lambda lines=lines: third(  # type: ignore[misc]  # bound now
-            services=LOOPS, etcd_log=Answer("\n".join(lines))
+            services=LOOPS, etcd_log=ProbeResult("\n".join(lines))
         )
         for code, lines in ETCD_LOGS.items()
         if code != "log.removed"
     },
     "log.quota": lambda: third(
-        services=etcd(healthy=False), etcd_log=Answer(ETCD_LOGS["log.quota"][0]), alarms=Answer((Alarm(3, "NOSPACE"),))
+        services=etcd(healthy=False),
+        etcd_log=ProbeResult(ETCD_LOGS["log.quota"][0]),
+        alarms=ProbeResult((Alarm(3, "NOSPACE"),)),
     ),
     "log.learner": lambda: all_with(
-        services=etcd(healthy=False), etcd_log=Answer(ETCD_LOGS["log.learner"][0]), **SILENT
+        services=etcd(healthy=False), etcd_log=ProbeResult(ETCD_LOGS["log.learner"][0]), **SILENT
     ),
     "etcd.waiting": lambda: third(services=etcd("Waiting", "Waiting for etcd spec", healthy=None)),
     "etcd.image": lambda: third(
         services=PREPARES,
-        machined_log=Answer(f'{BEGINS}\nretrying error: failed to pull image "registry.k8s.io/etcd": no such host'),
+        machined_log=ProbeResult(
+            f'{BEGINS}\nretrying error: failed to pull image "registry.k8s.io/etcd": no such host'
+        ),
     ),
     "etcd.preparing_long": lambda: third(
         services=etcd("Preparing", "Bootstrap requested", "Running pre state", healthy=None)
     ),
     "etcd.not_joined": lambda: third(services=PREPARES, **EMPTY),
     "etcd.unhealthy": lambda: third(services=etcd(healthy=False, last_message="context deadline exceeded")),
-    "node.init": lambda: third(machine_type=Answer("init")),
-    "node.worker": lambda: third(machine_type=Answer("worker")),
-    "node.stage": lambda: third(machine_status=Answer({"stage": "upgrading"})),
+    "node.init": lambda: third(machine_type=ProbeResult("init")),
+    "node.worker": lambda: third(machine_type=ProbeResult("worker")),
+    "node.stage": lambda: third(machine_status=ProbeResult({"stage": "upgrading"})),
     "node.not_ready": lambda: third(
-        machine_status=Answer({"stage": "running", "status": {"unmetConditions": [{"name": "x", "reason": "y"}]}})
+        machine_status=ProbeResult({"stage": "running", "status": {"unmetConditions": [{"name": "x", "reason": "y"}]}})
     ),
-    "node.disk": lambda: third(mounts=Answer((MountUse("/var", 50 << 30, 1 << 20),))),
-    "node.clock_unsynced": lambda: third(time_status=Answer({"synced": False})),
-    "node.clock_skew": lambda: third(clock=Answer(ClockReading(9.0, 0.05))),
-    "node.versions_differ": lambda: third(version=Answer(TalosVersion("v1.12.0"))),
+    "node.disk": lambda: third(mounts=ProbeResult((MountUsage("/var", 50 << 30, 1 << 20),))),
+    "node.clock_unsynced": lambda: third(time_status=ProbeResult({"synced": False})),
+    "node.clock_skew": lambda: third(clock=ProbeResult(ClockReading(9.0, 0.05))),
+    "node.versions_differ": lambda: third(version=ProbeResult(TalosVersion("v1.12.0"))),
     "node.many_addresses": lambda: third(
-        version=Answer(TalosVersion("v1.10.4")), etcd_spec=Answer({"advertisedAddresses": ["10.0.0.3", "10.1.0.3"]})
+        version=ProbeResult(TalosVersion("v1.10.4")),
+        etcd_spec=ProbeResult({"advertisedAddresses": ["10.0.0.3", "10.1.0.3"]}),
     ),
-    "node.trustd": lambda: third(trustd=Answer(False)),
-    "kubelet.down": lambda: third(services=Answer((ServiceReport("kubelet", "Failed"),))),
-    "kubelet.manifest": lambda: third(kubelet_log=Answer("Could not process manifest file")),
-    "kubelet.pods_refused": lambda: third(kubelet_log=Answer(REFUSED), pod_statuses=Answer(())),
+    "node.trustd": lambda: third(trustd=ProbeResult(False)),
+    "kubelet.down": lambda: third(services=ProbeResult((ServiceReport("kubelet", "Failed"),))),
+    "kubelet.manifest": lambda: third(kubelet_log=ProbeResult("Could not process manifest file")),
+    "kubelet.pods_refused": lambda: third(kubelet_log=ProbeResult(REFUSED), pod_statuses=ProbeResult(())),
     "kubelet.no_address": lambda: third(services=NO_KUBELET, controllers_log=controllers("no suitable node IP found")),
     "kubelet.not_registered": lambda: third(controllers_log=controllers('nodes "cp-3" not found')),
     "kubernetes.foreign_endpoint": lambda: third(
-        kubelet_log=Answer('x509: ... candidate authority certificate "kubernetes"')
+        kubelet_log=ProbeResult('x509: ... candidate authority certificate "kubernetes"')
     ),
     "kubernetes.endpoint_silent": lambda: third(controllers_log=controllers("kubernetes endpoint watch error")),
     "node.discovery": lambda: third(
         controllers_log=controllers('hello failed {"controller": "cluster.DiscoveryServiceController"}')
     ),
-    "kubernetes.static_pods": lambda: third(static_pods=Answer(PODS[1:])),
+    "kubernetes.static_pods": lambda: third(static_pods=ProbeResult(PODS[1:])),
     "kubernetes.node_not_ready": lambda: seen(kubernetes=kubernetes_status(NodeReadiness("cp-3", is_ready=False))),
     "kubernetes.node_missing": lambda: seen(kubernetes=kubernetes_status(NodeReadiness("cp-1", is_ready=True))),
     "kubernetes.request_waits": lambda: seen(kubernetes=kubernetes_status(requests=(REQUEST,))),
-    "node.worker_silent": lambda: seen(silent_workers=("worker-1 (10.0.0.8)",)),
-    "kubernetes.pod_not_ready": lambda: third(pod_statuses=Answer((UNREADY,))),
+    "node.worker_silent": lambda: seen(unreachable_workers=("worker-1 (10.0.0.8)",)),
+    "kubernetes.pod_not_ready": lambda: third(pod_statuses=ProbeResult((UNREADY,))),
     "kubernetes.api_server": lambda: third(kubernetes_authority=SILENCE),
-    "kubernetes.foreign_authority": lambda: third(kubernetes_authority=Answer("bb")),
+    "kubernetes.foreign_authority": lambda: third(kubernetes_authority=ProbeResult("bb")),
     "kubernetes.manifests": lambda: third(
-        manifests=Answer((TalosResource(MANIFEST_STATUSES, "manifests", {"manifestsApplied": []}),))
+        manifests=ProbeResult((TalosResource(MANIFEST_STATUSES, "manifests", {"manifestsApplied": []}),))
     ),
     "backup.store": lambda: seen(snapshots=SnapshotFacts(store="s3://backups", failure=Failure("store.denied", "no"))),
     "backup.none": lambda: seen(snapshots=SnapshotFacts(store="s3://backups")),
     "backup.old": lambda: seen(
-        snapshots=SnapshotFacts(store="s3://backups", catalogue=catalogue_of(snapshot(NOW - timedelta(days=3))))
+        snapshots=SnapshotFacts(store="s3://backups", catalog=catalog_of(snapshot(NOW - timedelta(days=3))))
     ),
 }
 
@@ -332,8 +339,8 @@ def found(observation: TalosObservation, code: str) -> Finding:
 
 def test_every_code_has_its_situation() -> None:
     """A rule that nothing triggers is no rule. Those on the store are a health round's (test_cluster_rules.py)."""
-    elsewhere = codes_of(ClusterRound).keys() | {"log.removed"}  # that is etcd.removed here
-    assert codes_of(TalosObservation).keys() - elsewhere <= set(SITUATIONS)
+    elsewhere = finding_codes(ClusterCheck).keys() | {"log.removed"}  # that is etcd.removed here
+    assert finding_codes(TalosObservation).keys() - elsewhere <= set(SITUATIONS)
 
 
 @pytest.mark.parametrize("code", sorted(SITUATIONS))
@@ -345,7 +352,7 @@ def test_is_found_with_advice_that_talosctl_takes(code: str) -> None:
 
     assert finding.summary
     assert finding.next_step
-    assert finding.severity in codes_of(TalosObservation)[code].severities
+    assert finding.severity in finding_codes(TalosObservation)[code].severities
     told = f"{finding.severity.value} {finding.summary} {finding.next_step} {dict(finding.evidence)}"
     assert [words for words in ADVICE.get(code, ()) if words not in told] == []
     parts = (part for each in evaluate(observation) for part in hint_parts(each.next_step))
@@ -357,9 +364,9 @@ def test_is_found_with_advice_that_talosctl_takes(code: str) -> None:
 @pytest.mark.parametrize("message", ["not authorized", "os:admin can grant the missing role"])
 def test_skipped_check_reports_the_missing_role_regardless_of_wording(message: str) -> None:
     denied = AccessDenied(message, context={"needed_role": "os:reader"})
-    observation = third(mounts=Answer.failed(Failure.of(denied)))
+    observation = third(mounts=ProbeResult.failed(Failure.of(denied)))
 
-    [skipped] = diagnose(replace(observation, roles=("os:etcd:backup",))).not_looked_at
+    [skipped] = diagnose(replace(observation, roles=("os:etcd:backup",))).failed_probes
 
     assert skipped.reason == "requires the role os:reader"
 
@@ -370,30 +377,30 @@ def codes(**answers: Any) -> set[str]:
 
 UNKNOWN, NO_CERTIFICATE = 'nodes \\"cp-3\\" not found', "remote error: tls: internal error"
 WAITS = '"Error getting the current node from lister" err="node \\"cp-3\\" not found"'
-REGISTERED = Answer(f'{klog(WAITS, minutes_ago=1).value}I0820 11:59:59.1 9 x.go:1] "Successfully registered node"')
+REGISTERED = ProbeResult(f'{klog(WAITS, minutes_ago=1).value}I0820 11:59:59.1 9 x.go:1] "Successfully registered node"')
 CRASHED = ((90, "Waiting", CRASH), (89, "Waiting", CRASH), (88, "Running", "Health check successful"))
 SERVED = '{"ts":"2026-08-19T12:09:00Z","msg":"ready to serve client requests"}'
 ENDS = '{"level":"fatal","ts":"2026-08-20T11:59:00Z","msg":"x","error":"something else"}'
 NO_ADDRESS = {"controllers_log": complaints("no suitable node IP found", minutes_ago=300, times=1)}
-READ_WELL = {"kubelet_log": Answer(f'{REFUSED}"msg":"Successfully read pods from URL"\n')}
+READ_WELL = {"kubelet_log": ProbeResult(f'{REFUSED}"msg":"Successfully read pods from URL"\n')}
 RUNNING = tuple(TalosResource(STATIC_POD_STATUSES, pod.id) for pod in PODS)
 WAS_A_LEARNER = {"services": etcd(healthy=False, last_message="etcdserver: rpc not supported for learner")}
 
 
 def loop(*log: str) -> dict[str, Any]:
-    return {"services": LOOPS, "etcd_log": Answer("\n".join(log))}
+    return {"services": LOOPS, "etcd_log": ProbeResult("\n".join(log))}
 
 
 def pull(image: str, *, at: str) -> dict[str, Any]:
     """A start of etcd two minutes ago, whose beginning is not in the end of the log any more."""
     failed = f'2026/08/20 {at} [talos] retrying error: failed to pull image "registry.example/{image}:v1": no such host'
-    return {"services": history((2, "Preparing", "Running pre state")), "machined_log": Answer(failed)}
+    return {"services": history((2, "Preparing", "Running pre state")), "machined_log": ProbeResult(failed)}
 
 
 def two_addresses(tag: str) -> dict[str, Any]:
     return {
-        "version": Answer(TalosVersion(tag)),
-        "etcd_spec": Answer({"advertisedAddresses": ["10.0.0.3", "10.1.0.3"]}),
+        "version": ProbeResult(TalosVersion(tag)),
+        "etcd_spec": ProbeResult({"advertisedAddresses": ["10.0.0.3", "10.1.0.3"]}),
     }
 
 
@@ -420,8 +427,11 @@ EDGES: dict[str, tuple[dict[str, Any], str]] = {
         NO_ADDRESS | {"services": kubelet("Waiting", minutes_ago=200)},
         "-kubelet.no_address",
     ),
-    "pods are refused, whatever follows": (READ_WELL | {"pod_statuses": Answer(RUNNING[:2])}, "kubelet.pods_refused"),
-    "until all of them run": (READ_WELL | {"pod_statuses": Answer(RUNNING)}, "-kubelet.pods_refused"),
+    "pods are refused, whatever follows": (
+        READ_WELL | {"pod_statuses": ProbeResult(RUNNING[:2])},
+        "kubelet.pods_refused",
+    ),
+    "until all of them run": (READ_WELL | {"pod_statuses": ProbeResult(RUNNING)}, "-kubelet.pods_refused"),
     "an etcd that was healthy for an hour since is in no loop": (
         {"services": history(*CRASHED, (1, "Running", "Health check failed: context deadline exceeded"))},
         "etcd.unhealthy -etcd.crash_loop",
@@ -440,7 +450,7 @@ EDGES: dict[str, tuple[dict[str, Any], str]] = {
     "1.9.7 can": (two_addresses("v1.9.7"), "-node.many_addresses"),
     "1.10.4 cannot": (two_addresses("v1.10.4"), "node.many_addresses"),
     "1.10.5 can": (two_addresses("v1.10.5"), "-node.many_addresses"),
-    "a question that stood still is no skew": ({"clock": Answer(ClockReading(-2.1, 2.05))}, "-node.clock_skew"),
+    "a question that stood still is no skew": ({"clock": ProbeResult(ClockReading(-2.1, 2.05))}, "-node.clock_skew"),
 }
 
 
@@ -453,7 +463,7 @@ def test_edge_of_a_rule(answers: dict[str, Any], expected: str) -> None:
 
 def test_node_that_an_api_server_lists_is_known() -> None:
     """Whatever its log says, with or without times."""
-    log = {"kubelet_log": Answer(f"E {WAITS}\n" * 3)}
+    log = {"kubelet_log": ProbeResult(f"E {WAITS}\n" * 3)}
 
     def found(*names: str) -> bool:
         listed = kubernetes_status(*(NodeReadiness(name, is_ready=True) for name in names))
@@ -523,8 +533,8 @@ OF_THE_ROUND: dict[str, Callable[[], TalosObservation]] = {
     "leader.several": lambda: third(status=status(3, leader_id=3)),
     "member.isolated": lambda: third(status=status(3, leader_id=0)),
     "member.applied_lag": lambda: third(status=status(3, raft_index=9000)),
-    "members.lists_differ": lambda: third(members=Answer(MEMBERS[:2])),
-    "alarm.nospace": lambda: third(alarms=Answer((Alarm(3, "NOSPACE"),))),
+    "members.lists_differ": lambda: third(members=ProbeResult(MEMBERS[:2])),
+    "alarm.nospace": lambda: third(alarms=ProbeResult((Alarm(3, "NOSPACE"),))),
     "db.near_quota": lambda: third(status=status(3, db_size_bytes=1900 << 20, db_in_use_bytes=1800 << 20)),
     "certificate.expiring": lambda: seen(own=talosconfig(ends=timedelta(days=3))),
     "certificate.expired": lambda: seen(own=talosconfig(ends=timedelta(hours=-1))),
@@ -543,7 +553,7 @@ def test_finding_of_the_health_round_is_said_once(code: str) -> None:
 
 
 def test_pod_that_may_be_turned_off_is_no_warning() -> None:
-    assert found(third(static_pods=Answer(PODS[:1])), "kubernetes.static_pods").severity is Severity.INFO
+    assert found(third(static_pods=ProbeResult(PODS[:1])), "kubernetes.static_pods").severity is Severity.INFO
 
 
 def test_role_that_sees_nothing_is_no_trouble_of_the_cluster() -> None:
@@ -558,7 +568,7 @@ def test_silence_is_explained_by_its_own_node_only() -> None:
     troubled = node(1, services=etcd(healthy=False, last_message="context deadline exceeded"))
     whole = seen(troubled, node(2), dead(3))
 
-    one = replace(whole, nodes=whole.nodes[:1], is_whole=False)
+    one = replace(whole, nodes=whole.nodes[:1], is_complete=False)
 
     assert found(one, "etcd.unhealthy")
     assert found(one, "member.unreachable").member == "cp-3"
@@ -579,7 +589,7 @@ def test_learner_that_is_listed_is_told_of_once() -> None:
     joining = all_with(
         **members(*LEARNER),
         services=etcd("Running", "Started task etcd", healthy=False, age=60),
-        etcd_log=Answer(ETCD_LOGS["log.learner"][0]),
+        etcd_log=ProbeResult(ETCD_LOGS["log.learner"][0]),
     )
 
     assert "log.learner" not in {finding.code for finding in diagnose(joining).findings}
@@ -605,7 +615,7 @@ def test_even_number_of_voters_keeps_its_former_code() -> None:
 )
 def test_preparation_that_hangs_is_no_missing_bootstrap(line: str, expected: str) -> None:
     """The service says Running pre state for all of them, and nothing of the bootstrap: Talos' own log does."""
-    log = Answer(f"etcd is waiting to join the cluster\n{BEGINS}\n{line}")
+    log = ProbeResult(f"etcd is waiting to join the cluster\n{BEGINS}\n{line}")
     observation = all_with(services=PREPARES, machined_log=log, **EMPTY)
 
     codes = {finding.code for finding in diagnose(observation).findings}
@@ -618,10 +628,10 @@ def test_specs_of_another_shape_break_nothing(spec: Any) -> None:
     """A newer release may publish something else."""
     kinds = (STATIC_POD_STATUSES, MANIFEST_STATUSES, CLUSTER_MEMBERS)
     odd = {
-        name: Answer((TalosResource(kind, "x", spec),))
+        name: ProbeResult((TalosResource(kind, "x", spec),))
         for name, kind in zip(("pod_statuses", "manifests", "cluster_members"), kinds, strict=True)
     }
-    odd |= {name: Answer(spec) for name in ("etcd_spec", "machine_status", "time_status")}
+    odd |= {name: ProbeResult(spec) for name in ("etcd_spec", "machine_status", "time_status")}
 
     diagnose(third(**odd))
 
@@ -629,20 +639,20 @@ def test_specs_of_another_shape_break_nothing(spec: Any) -> None:
 def test_room_that_a_wipe_frees_is_room_for_a_restore() -> None:
     """A disk full of images is none by then; a small partition stays small, and etcd's own one counts by itself."""
 
-    def short(*mounts: MountUse, **more: Any) -> list[str]:
-        report = diagnose(third(mounts=Answer(mounts), status=status(3, db_size_bytes=1 << 30), **more))
+    def short(*mounts: MountUsage, **more: Any) -> list[str]:
+        report = diagnose(third(mounts=ProbeResult(mounts), status=status(3, db_size_bytes=1 << 30), **more))
         return [finding.about for finding in report.findings if finding.code == "node.disk"]
 
-    own = {"etcd_volume": Answer({"type": "partition"})}
-    assert short(MountUse("/var", 50 << 30, 3 << 30)) == []
-    assert short(MountUse("/var", 4 << 30, 3 << 29)) == ["restore on /var"]
-    assert short(MountUse("/var", 5 << 30, 3 << 29), MountUse("/var/lib/etcd", 4 << 30, 3 << 30), **own) == []
-    assert short(MountUse("/var/lib/etcd", 1 << 30, 1 << 29), **own) == ["restore on /var/lib/etcd"]
+    own = {"etcd_volume": ProbeResult({"type": "partition"})}
+    assert short(MountUsage("/var", 50 << 30, 3 << 30)) == []
+    assert short(MountUsage("/var", 4 << 30, 3 << 29)) == ["restore on /var"]
+    assert short(MountUsage("/var", 5 << 30, 3 << 29), MountUsage("/var/lib/etcd", 4 << 30, 3 << 30), **own) == []
+    assert short(MountUsage("/var/lib/etcd", 1 << 30, 1 << 29), **own) == ["restore on /var/lib/etcd"]
 
 
 def test_clock_that_is_off_beyond_its_delay_is_told() -> None:
     """With how far it is for certain, and what was read."""
-    late = third(clock=Answer(ClockReading(-9.0, 1.85)))
+    late = third(clock=ProbeResult(ClockReading(-9.0, 1.85)))
 
     [found] = [finding for finding in diagnose(late).findings if finding.code == "node.clock_skew"]
 

@@ -9,8 +9,8 @@ from dataclasses import replace
 
 import pytest
 
-from etcd_dr.domain.health.findings.evaluation import wants_second_look
-from etcd_dr.domain.members.observation import Answer, CertificateRole, PeerCertificate
+from etcd_dr.domain.health.findings.evaluation import should_recheck
+from etcd_dr.domain.members.observation import CertificateRole, PeerCertificate, ProbeResult
 from etcd_dr.hints import hint_commands
 from fakes.clock import MORNING
 from fakes.health_round import Round, judged, told
@@ -209,14 +209,14 @@ def test_disk_that_is_judged_by_its_whole_life_is_a_warning_and_worth_a_second_l
     [finding] = judged(orders).findings
 
     assert (told([finding]), finding.evidence["window_seconds"]) == (SLOW_DISK, None)
-    assert wants_second_look([finding])
+    assert should_recheck([finding])
 
 
 def test_advice_is_no_reason_for_a_second_look() -> None:
     findings = judged("disk m2 900 100 seconds=0.032").findings
 
     assert told(findings) == "info disk.slow_fsync m2"
-    assert not wants_second_look(findings)
+    assert not should_recheck(findings)
 
 
 def test_follower_that_is_slow_by_itself_is_named_and_not_the_leader_that_waits_for_it() -> None:
@@ -284,7 +284,7 @@ def test_member_that_waits_for_a_majority_does_not_hang() -> None:
 
 def test_expired_peer_certificate_is_told_for_its_member_before_a_peer_reconnects() -> None:
     url, known = "https://m2.example:2380", Round()
-    peer = PeerCertificate(member_id("m2"), url, Answer(certificate(CertificateRole.PEER, url, days=-2)), MORNING)
+    peer = PeerCertificate(member_id("m2"), url, ProbeResult(certificate(CertificateRole.PEER, url, days=-2)), MORNING)
     known.seen = replace(known.seen, peer_certificates=(peer,))
 
     assert told(known.report.findings) == "critical certificate.expired m2"

@@ -1,0 +1,151 @@
+"""The `etcd-dr members defragment` command.
+
+The command shows its plan before it prompts for confirmation. The plan is recalculated before each member, so the
+leader is defragmented last even if leadership changes. If the run is blocked, the output includes the reason and the
+members that were already defragmented.
+
+An active NOSPACE alarm is always reported, because the cluster rejects writes even after a successful run.
+"""
+
+from __future__ import annotations
+
+from contextlib import ExitStack
+from dataclasses import replace
+
+from etcd_dr.cli.cluster_access import open_cluster
+from etcd_dr.cli.health import SnapshotFactsReader
+from etcd_dr.cli.invocation import Invocation, confirm
+from etcd_dr.cli.output import OutputFormat, Page, Table, draw, hint_cell, key_value_table, table
+from etcd_dr.cli.process import cancel_on_signals, whoami
+from etcd_dr.commands import MembersDefragmentCommand
+from etcd_dr.documents.defragmentation import (
+    DefragmentationBlockerDocument,
+    DefragmentationDocument,
+    DefragmentationRunDocument,
+    PlannedDefragmentationDocument,
+    SpaceAlarmDocument,
+)
+from etcd_dr.domain.defragmentation import Defragmentation
+from etcd_dr.domain.health.findings.rule import comma_separated
+from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
+from etcd_dr.domain.maintenance.alarm import SpaceAlarm
+from etcd_dr.domain.maintenance.plan import DefragmentationBlocker, DefragmentationPlan, PlannedDefragmentation
+from etcd_dr.domain.text import escape_unprintable, format_count, format_size
+from etcd_dr.errors import Busy, Cancelled, EtcdError
+from etcd_dr.wiring.maintenance import maintenance_ports
+from etcd_dr.wiring.members import check_members
+from etcd_dr.workflows.maintenance.defragment import Defragmenter
+
+_WRITES_BLOCKED_EXIT_STATUS = 1
+
+
+def defragment(invocation: Invocation, options: MembersDefragmentCommand) -> int:
+    target = invocation.target()
+    context = invocation.context(with_events=False)
+    check_members(target, context)
+
+    def show(result: Defragmentation) -> None:
+        if invocation.output is OutputFormat.TABLE:
+            invocation.screen.line(escape_unprintable(result.summary))
+
+    with ExitStack() as stack:
+        archive = None
+        snapshot_facts = None
+        cluster = target.name or DEFAULT_CLUSTER_NAME
+        if target.store is None:
+            invocation.note(
+                "note: no store is specified. etcd-dr cannot check whether a recovery is in progress, and `etcd-dr "
+                "health` will not show the defragmentation result."
+            )
+        else:
+            access = stack.enter_context(open_cluster(invocation, context, by_members=True))
+            archive = access.archive
+            snapshot_facts = SnapshotFactsReader(access.target, access.archive).read()
+            cluster = access.cluster
+        defragmenter = Defragmenter(
+            maintenance_ports(target, context, archive, snapshot_facts), by=whoami(), when_needed=options.when_needed
+        )
+        plan = defragmenter.plan()
+        blocker = plan.blocker
+        if invocation.output is OutputFormat.TABLE and plan.members:
+            draw(invocation.screen, _plan_table(plan), "")
+        if blocker is None and plan.due and plan.free_bytes is None:
+            invocation.note(
+                "note: cannot check the free disk space. Each member needs free space of at least the size shown in "
+                "the IN USE column, plus 256 MiB."
+            )
+        if blocker is None and plan.due and not options.dry_run:
+            prompt = (
+                f"This will defragment {comma_separated(planned.member for planned in plan.due)}. A member does not "
+                "serve requests while it is being defragmented"
+            )
+            confirm(invocation, prompt, cluster=cluster, yes=options.yes)
+            with cancel_on_signals() as cancellation:
+                defragmenter.ports = maintenance_ports(
+                    target, context.with_cancellation(cancellation), archive, snapshot_facts
+                )
+                try:
+                    blocker = defragmenter.defragment_all(show)
+                except Cancelled as error:
+                    finished = comma_separated(result.member for result in defragmenter.done) or "none"
+                    error.next_step = f"Members that were already defragmented: {finished}."
+                    raise
+
+    if blocker is not None:
+        blocker = replace(blocker, next_step=invocation.hints.complete(blocker.next_step))
+    alarm = defragmenter.alarm
+    if alarm is not None:
+        alarm = replace(alarm, next_step=invocation.hints.complete(alarm.next_step))
+    freed_bytes = sum(result.freed_bytes or 0 for result in defragmenter.done)
+
+    document = DefragmentationRunDocument(
+        cluster=cluster,
+        dry_run=options.dry_run,
+        plan=[PlannedDefragmentationDocument.of(planned) for planned in plan.members],
+        defragmented=[DefragmentationDocument.of(result) for result in defragmenter.done],
+        freed_bytes=freed_bytes,
+        obstacle=None if blocker is None else DefragmentationBlockerDocument.of(blocker),
+        alarm=None if alarm is None else SpaceAlarmDocument.of(alarm),
+    )
+    invocation.print_result(document, lambda: _summary_page(defragmenter, plan, blocker, alarm, freed_bytes))
+    if blocker is None:
+        can_proceed = options.dry_run and bool(plan.due)
+        return 0 if alarm is None or can_proceed else _WRITES_BLOCKED_EXIT_STATUS
+    return EtcdError.exit_status if any(result.failure for result in defragmenter.done) else Busy.exit_status
+
+
+def _plan_table(plan: DefragmentationPlan) -> Table:
+    rows = (
+        (
+            planned.member,
+            format_size(planned.db_size_bytes),
+            format_size(planned.db_in_use_bytes) if planned.db_in_use_bytes is not None else None,
+            _describe_action(planned),
+        )
+        for planned in plan.members
+    )
+    return table(("MEMBER", "DB", "IN USE", "PLAN"), rows, right=("DB", "IN USE"), unknown="-")
+
+
+def _describe_action(planned: PlannedDefragmentation) -> str:
+    if planned.skip_reason:
+        return f"skip: {planned.skip_reason}"
+    return "defragment last (leader)" if planned.is_leader else "defragment"
+
+
+def _summary_page(
+    defragmenter: Defragmenter,
+    plan: DefragmentationPlan,
+    blocker: DefragmentationBlocker | None,
+    alarm: SpaceAlarm | None,
+    freed_bytes: int,
+) -> Page:
+    if blocker is not None:
+        label = "stopped" if defragmenter.done else "blocked"
+        yield key_value_table([((label, "bad"), blocker.summary), ("next", hint_cell(blocker.next_step))])
+    elif defragmenter.done:
+        yield f"freed {format_size(freed_bytes)} on {format_count(len(defragmenter.done), 'member')}", "good"
+    else:
+        yield "dry run: all checks passed and nothing was changed" if plan.due else "no member needs defragmentation"
+    if alarm is not None:
+        yield key_value_table([(("alarm", "bad"), alarm.summary), ("next", hint_cell(alarm.next_step))])

@@ -1,0 +1,454 @@
+"""The `etcd-dr watch` command, which verifies external backups that another tool has written.
+
+If a location is specified, the command needs no configuration, store or running etcd, and saves the results only if
+`--store` is set. Otherwise, it checks the configured external backups and saves the results, or falls back to the
+default backup directories on this machine. It never writes to the backup location.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import tempfile
+from collections.abc import Iterator
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING
+
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.output import STATUS_STYLES, Cell, Page, hint_block, key_value_table, table
+from etcd_dr.cli.process import cancel_on_signals, whoami
+from etcd_dr.cli.progress import NoProgress
+from etcd_dr.cli.snapshots.formatting import verification_cell
+from etcd_dr.commands import WatchCommand
+from etcd_dr.config.cluster import WatchSection
+from etcd_dr.config.stores import is_directory, parse_store_url, resolve_store
+from etcd_dr.config.stores.directory import exists
+from etcd_dr.config.target import Target
+from etcd_dr.documents.external_backups import (
+    ExternalBackupFileDocument,
+    ExternalBackupFindingDocument,
+    ExternalBackupsDocument,
+    SkippedFileCountDocument,
+    SkippedFileDocument,
+)
+from etcd_dr.domain.clock_skew import format_table_age
+from etcd_dr.domain.external_backups.evaluation import ExternalBackupEvaluation
+from etcd_dr.domain.external_backups.ledger import BadFile
+from etcd_dr.domain.external_backups.scan_plan import NATIVE_SNAPSHOTS, ListedBackupFile, NameGroup
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.layout import DEFAULT_CLUSTER_NAME
+from etcd_dr.domain.snapshots.catalog import TIME_LABEL
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import escape_unprintable, format_count, format_duration, format_size, singular_or_plural
+from etcd_dr.errors import EtcdDrError, ToolFailed, ToolMissing, UsageError
+from etcd_dr.hints import ShellCommand, hint, hint_parts
+from etcd_dr.ports.context import Progress
+from etcd_dr.wiring import layout_of, open_store, with_external_backups
+from etcd_dr.wiring.toolset import ConfiguredToolset, make_scan_request
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.external_backups.scan import BackupScanOutcome, BackupScanRequest, scan_backups
+from etcd_dr.workflows.external_backups.store import ExternalBackupStore
+from etcd_dr.workflows.readiness.settings import ClusterStoreState, readiness_settings
+
+if TYPE_CHECKING:
+    from etcd_dr.workflows.snapshots.drill import DrillOutcome
+DEFAULT_BACKUP_DIRECTORIES = (
+    "/var/lib/rancher/rke2/server/db/snapshots",
+    "/var/lib/rancher/k3s/server/db/snapshots",
+    "/opt/rke/etcd-snapshots",
+    "/var/lib/etcd-backups",
+    "/home/core/assets/backup",
+    "/var/lib/etcd-auto-backup",
+    "/etc/kubernetes/cluster-backup",
+)
+"""The default backup directories of RKE2, k3s, RKE and OpenShift.
+
+OpenShift uses separate directories for manual, scheduled and pre-upgrade backups.
+"""
+_WATCH_COMMAND = "etcd-dr watch"
+_DEFAULT_FILE_LIMIT = 10
+_SEVERITY_LABELS = {Severity.OK: "GOOD", Severity.INFO: "GOOD"}
+_MAX_ROWS = 10
+_MAX_RECENT_NAMES = 3
+_MAX_SKIPPED_NAMES = 3
+
+
+def watch(invocation: Invocation, options: WatchCommand) -> int:
+    with cancel_on_signals() as cancellation, ExitStack() as stack:
+        progress = _FileProgress(
+            invocation.context(cancellation, with_events=False).progress if invocation.stderr.isatty() else NoProgress()
+        )
+        context = replace(invocation.context(cancellation, with_events=False), progress=progress)
+        target, saves_results = _resolve_target(invocation, options.place, stack)
+        result_store = open_store(target.require_store(), context, target.trust)
+        store = stack.enter_context(closing(with_external_backups(result_store, target, context)))
+        archive = Archive(store, layout_of(target.require_store(), target.name or ""), context)
+        ports = ConfiguredToolset(target, context, archive, environ=invocation.environment).with_identities()
+        limit = options.newest or (
+            target.watch.newest if saves_results and target.watch is not None else _DEFAULT_FILE_LIMIT
+        )
+        request = make_scan_request(
+            target, taken_by=whoami(), newest=limit, at_once=len(NameGroup) * limit, token_file=options.token_file
+        )
+        # If the results are saved, reading etcd-dr's own snapshots could add them to the same store a second time.
+        request = replace(request, reads_own=options.place is not None and not saves_results)
+        outcome = _check_files(request, store, ports, progress)
+        drilled = _run_drill(target, outcome, ports) if options.drill else None
+        if drilled is not None and not isinstance(drilled, EtcdDrError):
+            outcome = _with_drill_result(outcome, drilled.snapshot)
+        location_argument = f" {shlex.quote(options.place)}" if options.place is not None else ""
+        report = _ExternalBackupReport(
+            target, outcome, drilled, store.files.url, context.clock.now(), limit, saves_results, location_argument
+        )
+        evaluation = report.evaluate()
+    invocation.print_result(lambda: _report_document(report, evaluation), _report_page(invocation, report, evaluation))
+    return evaluation.severity.exit_status
+
+
+def _resolve_target(invocation: Invocation, location: str | None, stack: ExitStack) -> tuple[Target, bool]:
+    """Return the target to check, and whether its verification results are saved in a permanent store."""
+    if location is None:
+        config = invocation.config()
+        if config is not None and any(cluster.watch is not None for cluster in config.clusters):
+            return _configured_target(invocation), True
+        location = _find_default_directory()
+    config = invocation.config()
+    try:
+        parsed = resolve_store(location, configured_stores=config.stores if config is not None else ())
+    except ValueError as error:
+        raise UsageError(str(error), subject=location) from error
+    if parsed.ambiguity:
+        raise UsageError(parsed.ambiguity, subject=location, next_step=parsed.next_step)
+    directory = parsed.section.directory
+    if directory is not None and not exists(str(directory.path)):
+        raise UsageError(
+            "the directory does not exist",
+            subject=location,
+            next_step="Specify the directory or bucket that contains the backups. To watch an etcd key instead, use "
+            "`etcdctl watch KEY`.",
+        )
+    if Path(location).is_file():
+        raise UsageError(
+            "the path is a file, not a directory",
+            subject=location,
+            next_step=hint(
+                "To inspect a single file, run:", ShellCommand(f"etcd-dr snapshot status {shlex.quote(location)}")
+            ),
+        )
+    is_unambiguous = config is None or invocation.options.cluster is not None or len(config.clusters) == 1
+    base = invocation.target_for_files() if is_unambiguous else Target(encryption=invocation.encryption())
+    saves_results = invocation.options.store is not None
+    if not saves_results:
+        temporary = stack.enter_context(tempfile.TemporaryDirectory(prefix="etcd-dr-watch-", dir=base.scratch_dir))
+        base = base.replace(store=parse_store_url(temporary), store_doubt=None, folder_of=None, trust=None)
+    section = WatchSection(store=parsed.section.name)
+    return base.replace(
+        name=base.name or DEFAULT_CLUSTER_NAME, watch=section, watched_store=parsed.section
+    ), saves_results
+
+
+def _configured_target(invocation: Invocation) -> Target:
+    config = invocation.config()
+    cluster_names = (
+        [cluster.name for cluster in config.clusters if cluster.watch is not None] if config is not None else []
+    )
+    if invocation.options.cluster is None and len(cluster_names) > 1:
+        raise UsageError(
+            f"external backups are configured for {len(cluster_names)} clusters: {', '.join(cluster_names)}",
+            next_step=hint("Specify the cluster:", ShellCommand(f"etcd-dr watch --cluster {cluster_names[0]}")),
+        )
+    if invocation.options.cluster is None:
+        invocation = invocation.with_cluster(cluster_names[0])
+    target = invocation.target()
+    if target.watch is None:
+        raise UsageError(
+            "no external backups are configured for this cluster: it is backed up by etcd-dr",
+            subject=f"cluster {target.name}",
+            next_step=hint(
+                "List the cluster's snapshots:",
+                ShellCommand(f"etcd-dr snapshot list --cluster {target.name}"),
+                f"Clusters with external backups: {', '.join(cluster_names)}.",
+            ),
+        )
+    return target
+
+
+def _find_default_directory() -> str:
+    """Return the default backup directory with the newest file, or the first existing directory if all are empty."""
+    directory = max(filter(is_directory, DEFAULT_BACKUP_DIRECTORIES), key=_latest_mtime, default=None)
+    if directory is None:
+        raise UsageError(
+            "no default backup directory was found on this machine (root permissions may be required)",
+            next_step=hint(
+                "If this is a k3s or RKE2 server, run the command as root. Otherwise, specify the backup directory "
+                "or bucket:",
+                ShellCommand("etcd-dr watch /DIRECTORY"),
+                ShellCommand("etcd-dr watch s3://BUCKET/PREFIX"),
+            ),
+            context={"looked_at": ", ".join(DEFAULT_BACKUP_DIRECTORIES)},
+        )
+    return directory
+
+
+def _latest_mtime(location: str) -> float:
+    """Return the latest modification time of any file under the directory, or 0 if it has no files."""
+    mtimes = [0.0]
+    for folder, _, names in os.walk(location):
+        for name in names:
+            with suppress(OSError):  # The file may have been deleted since it was listed.
+                mtimes.append(os.lstat(f"{folder}/{name}").st_mtime)
+    return max(mtimes)
+
+
+def _check_files(
+    request: BackupScanRequest, store: ExternalBackupStore, ports: ConfiguredToolset, progress: _FileProgress
+) -> BackupScanOutcome:
+    def show(file: ListedBackupFile, number: int, total: int) -> None:
+        progress.file_label = f"{number} of {total}, {escape_unprintable(file.name.rpartition('/')[2])[:40]}"
+
+    return scan_backups(request, store.files, dependencies=ports, on_file=show)
+
+
+def _run_drill(
+    target: Target, outcome: BackupScanOutcome, ports: ConfiguredToolset
+) -> DrillOutcome | EtcdDrError | None:
+    """Run a drill on the newest verified backup, or return None if there is no such backup.
+
+    If an etcd tool is missing or fails, the error is returned instead of raised, because the backup may still be valid.
+    """
+    from etcd_dr.workflows.snapshots.drill import drill_restore  # Loads numpy.
+
+    snapshot = outcome.catalog.newest_verified
+    if snapshot is None:
+        return None
+    try:
+        return drill_restore(snapshot, dependencies=ports, settings=target.drill, objective=target.objectives.rto)
+    except (ToolMissing, ToolFailed) as error:
+        return error
+
+
+def _with_drill_result(outcome: BackupScanOutcome, drilled: Snapshot) -> BackupScanOutcome:
+    """Return a copy of the outcome whose catalog includes the drill result."""
+    catalog = outcome.catalog
+    snapshots = tuple(drilled if snapshot.id == drilled.id else snapshot for snapshot in catalog.snapshots)
+    return replace(outcome, catalog=replace(catalog, snapshots=snapshots))
+
+
+@dataclass(slots=True)
+class _FileProgress:
+    """A `Progress` wrapper that adds the current file to each phase label."""
+
+    progress: Progress
+    file_label: str = ""
+
+    def begin(self, phase: str, *, total_bytes: int | None) -> None:
+        self.progress.begin(f"{phase} {self.file_label}".rstrip(), total_bytes=total_bytes)
+
+    def advance(self, count_bytes: int) -> None:
+        self.progress.advance(count_bytes)
+
+    def finish(self) -> None:
+        self.progress.finish()
+
+
+@dataclass(frozen=True, slots=True)
+class _ExternalBackupReport:
+    """The results of checking the external backups.
+
+    `drill_result` is the drill's outcome, or the error that prevented the drill. `location_argument` is the
+    shell-quoted location with a leading space, or an empty string if the user did not specify a location.
+    """
+
+    target: Target
+    outcome: BackupScanOutcome
+    drill_result: DrillOutcome | EtcdDrError | None
+    url: str
+    now: datetime
+    limit: int
+    saves_results: bool
+    location_argument: str
+
+    @property
+    def drill(self) -> DrillOutcome | None:
+        return None if isinstance(self.drill_result, EtcdDrError) else self.drill_result
+
+    @property
+    def interval(self) -> timedelta | None:
+        return ClusterStoreState(self.target, self.now, self.outcome.catalog, self.outcome.ledger).interval
+
+    @property
+    def restored_seconds(self) -> float | None:
+        return self.drill.record.rto_seconds if self.drill is not None and self.drill.is_restorable else None
+
+    @property
+    def files(self) -> list[Snapshot | BadFile]:
+        """The valid and invalid backup files that were read, newest first."""
+        files: list[Snapshot | BadFile] = [*self.outcome.catalog.snapshots, *self.outcome.ledger.failed_backups]
+        return sorted(files, key=lambda file: file.taken_at, reverse=True)
+
+    @property
+    def max_rows(self) -> int:
+        return _MAX_ROWS if self.saves_results else max(self.limit, _MAX_ROWS)
+
+    def evaluate(self) -> ExternalBackupEvaluation:
+        """Return the overall status and the findings for the backups."""
+        return ExternalBackupEvaluation.of(
+            self.outcome.catalog,
+            self.outcome.ledger,
+            now=self.now,
+            interval=self.interval,
+            thresholds=readiness_settings(self.target, now=self.now).thresholds,
+            limit=self.limit,
+            unsettled_count=len(self.outcome.pending.unsettled),
+            failed_drill=self.drill.verification if self.drill is not None and not self.drill.is_restorable else None,
+        )
+
+    def add_location(self, next_step: str) -> str:
+        """Add the backup location to every `etcd-dr watch` command in a hint."""
+        return hint(*(self._with_location(part) for part in hint_parts(next_step)))
+
+    def _with_location(self, part: str | ShellCommand) -> str | ShellCommand:
+        if isinstance(part, ShellCommand) and part.text.split()[:2] == _WATCH_COMMAND.split():
+            return ShellCommand(f"{_WATCH_COMMAND}{self.location_argument}{part.text.removeprefix(_WATCH_COMMAND)}")
+        return part
+
+
+def _report_document(report: _ExternalBackupReport, evaluation: ExternalBackupEvaluation) -> ExternalBackupsDocument:
+    ledger = report.outcome.ledger
+    findings = tuple(
+        ExternalBackupFindingDocument(
+            code=finding.code,
+            severity=finding.severity,
+            summary=finding.summary,
+            next_step=report.add_location(finding.next_step),
+            evidence=dict(finding.evidence),
+        )
+        for finding in evaluation.findings
+    )
+    return ExternalBackupsDocument(
+        cluster=report.target.name,
+        watched=report.url,
+        is_kept=report.saves_results,
+        severity=evaluation.severity,
+        exit_status=evaluation.severity.exit_status,
+        summary=evaluation.summary,
+        interval_seconds=report.interval.total_seconds() if report.interval is not None else None,
+        files=tuple(map(ExternalBackupFileDocument.of, report.files)),
+        findings=findings,
+        passed_over=tuple(
+            SkippedFileCountDocument(what=reason, files=number) for reason, number in ledger.passed_over.items()
+        ),
+        skipped=tuple(SkippedFileDocument(name=file.name, what=file.skip_reason) for file in ledger.skipped),
+        not_read=ledger.beyond_limit,
+        still_written=tuple(file.name for file in report.outcome.pending.unsettled),
+        restored_in_seconds=report.restored_seconds,
+        drill_problem=str(report.drill_result) if isinstance(report.drill_result, EtcdDrError) else None,
+    )
+
+
+def _report_page(invocation: Invocation, report: _ExternalBackupReport, evaluation: ExternalBackupEvaluation) -> Page:
+    label = _SEVERITY_LABELS.get(evaluation.severity, evaluation.severity.value.upper())
+    yield f"{label}: {evaluation.summary}", STATUS_STYLES[evaluation.severity]
+    yield f"location: {report.url}"
+    if files := report.files:
+        headings = ("TAKEN (UTC)", "AGE", "REVISION", "KEYS", "DATABASE", "VERIFIED", "FILE")
+        yield [
+            "",
+            table(headings, (_file_row(file, report.now) for file in files[: report.max_rows]), right=headings[1:5]),
+        ]
+    for finding in evaluation.findings:
+        step = invocation.hints.complete(report.add_location(finding.next_step))
+        if finding.summary == evaluation.summary:  # The first line already shows this summary.
+            yield ["", hint_block(step)]
+            continue
+        severity_cell = (finding.severity.value.upper(), STATUS_STYLES[finding.severity])
+        yield ["", key_value_table([(severity_cell, finding.summary)]), hint_block(step, label="  next: ")]
+    if notes := [*_omitted_file_notes(report), *_notes(report)]:
+        yield ["", *(hint_block(invocation.hints.complete(note), label="") for note in notes)]
+
+
+def _file_row(file: Snapshot | BadFile, now: datetime) -> tuple[Cell, ...]:
+    taken = f"{file.taken_at:%Y-%m-%d %H:%M}"
+    age = format_table_age(file.taken_at, now=now)
+    if isinstance(file, BadFile):
+        return taken, age, "", "", "", (file.fault, "doubtful" if file.may_be_good else "bad"), file.name
+    database = file.manifest.database
+    external_file = file.summary.external_file
+    name = external_file.name if external_file is not None else str(file.id)
+    return (
+        taken,
+        age,
+        database.revision,
+        database.live_keys,
+        format_size(database.size_bytes),
+        verification_cell(file),
+        name,
+    )
+
+
+def _notes(report: _ExternalBackupReport) -> Iterator[str]:
+    ledger = report.outcome.ledger
+    newest_verified = report.outcome.catalog.newest_verified
+    if ledger.server_token is not None and ledger.server_token.fits:
+        yield "the server token matches the newest good backup"
+    if newest_verified is not None and newest_verified.summary.labels.get(TIME_LABEL) == "present":
+        yield hint(
+            "the newest good backup is dated in the future, so its age is an estimate. Check the clock on this "
+            "machine and on the machine that took the backup:",
+            ShellCommand("timedatectl"),
+        )
+    if isinstance(report.drill_result, EtcdDrError):
+        yield hint(f"cannot run the drill: {report.drill_result}.", report.drill_result.next_step)
+    elif report.drill_result is not None and report.drill_result.is_restorable:
+        elapsed = format_duration(timedelta(seconds=report.restored_seconds or report.drill_result.duration_seconds))
+        yield (
+            f"drill passed: restored the newest good backup and started etcd {report.drill_result.record.started_with} "
+            f"in {elapsed}"
+        )
+    elif newest_verified is not None and report.drill_result is None:
+        yield report.add_location(
+            hint("To test a restore on a temporary etcd member, run:", ShellCommand("etcd-dr watch --drill"))
+        )
+    if not report.saves_results:
+        yield "To monitor these backups continuously with alerts, see `etcd-dr docs monitor-external-backups`."
+
+
+def _omitted_file_notes(report: _ExternalBackupReport) -> Iterator[str]:
+    """Yield notes that explain which files are omitted from the table."""
+    ledger = report.outcome.ledger
+    recent = report.outcome.pending.unsettled
+    omitted_count = len(report.files) - report.max_rows
+    if omitted_count > 0:
+        yield hint(
+            f"{format_count(omitted_count, 'older file')} checked but not shown. To list all backups, run:",
+            ShellCommand("etcd-dr snapshot list"),
+        )
+    if ledger.beyond_limit:
+        check_all_hint = report.add_location(
+            hint(
+                "To check all files, run:", ShellCommand(f"etcd-dr watch --newest {report.limit + ledger.beyond_limit}")
+            )
+        )
+        yield f"{format_count(ledger.beyond_limit, 'older file')} not checked. {check_all_hint}"
+    if recent:
+        names = ", ".join(file.name for file in recent[:_MAX_RECENT_NAMES])
+        if len(recent) > _MAX_RECENT_NAMES:
+            names += ", …"
+        yield f"skipped {format_count(len(recent), 'file')} modified within the last minute: {names}"
+    for reason, number in ledger.passed_over.items():
+        if reason == NATIVE_SNAPSHOTS and report.location_argument:
+            yield hint(
+                f"{format_count(number, 'snapshot file')} created by etcd-dr {singular_or_plural(number, 'was', 'were')} skipped. "
+                "For details, run:",
+                ShellCommand(f"etcd-dr snapshot list --store{report.location_argument}"),
+            )
+        else:
+            shown = [escape_unprintable(file.name) for file in ledger.skipped if file.skip_reason == reason][
+                :_MAX_SKIPPED_NAMES
+            ]
+            ellipsis = ", …" if number > len(shown) else ""
+            examples = f" ({', '.join(shown)}{ellipsis})" if shown else ""
+            yield f"skipped {format_count(number, 'file')}: {reason}{examples}"

@@ -1,0 +1,401 @@
+"""The state of one command invocation: its options, configuration, target cluster and output streams.
+
+Every command imports this module, including `snapshot status FILE`, which must not load pydantic. The configuration,
+adapters and workflows are therefore imported on first use.
+"""
+
+from __future__ import annotations
+
+import getpass
+import os
+import shlex
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import ExitStack
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, TextIO
+
+from etcd_dr.cli.output import Document, OutputFormat, PageElement, Screen, document_text, draw, hint_block
+from etcd_dr.cli.process import STOP_WORDS, Process, read_user_input
+from etcd_dr.cli.progress import NoProgress, StoreRetryPrinter, create_progress
+from etcd_dr.commands import GlobalOptions
+from etcd_dr.domain.text import escape_unprintable
+from etcd_dr.errors import Cancelled, UsageError
+from etcd_dr.hint_completion import HintCompleter
+from etcd_dr.hints import hint
+from etcd_dr.linux import memfd_create
+
+if TYPE_CHECKING:
+    from etcd_dr.config.model import Config, EncryptionSection
+    from etcd_dr.config.target import Target
+    from etcd_dr.ports.context import Cancellation, Context, EventSink
+
+
+CONFIG_VARIABLE = "ETCD_DR_CONFIG"
+
+
+@dataclass(slots=True)
+class _InvocationCache:
+    """Values that are loaded, detected or prompted for only once per invocation."""
+
+    is_config_loaded: bool = False
+    config: Config | None = None
+    target: Target | None = None
+    target_with_endpoints: Target | None = None
+    has_run_detection: bool = False
+    printed_notes: set[str] = field(default_factory=set)
+
+
+@dataclass(frozen=True, slots=True)
+class Invocation:
+    """The global options and process resources that are passed to every command handler."""
+
+    options: GlobalOptions
+    process: Process
+    cleanup: ExitStack = field(default_factory=ExitStack, repr=False, compare=False)
+    """The resources to close when the command returns."""
+    _cache: _InvocationCache = field(default_factory=_InvocationCache, repr=False, compare=False)
+
+    def with_cluster(self, name: str) -> Invocation:
+        """Return a copy that behaves as if the user had specified `--cluster NAME`."""
+        return replace(self, options=self.options.replace(cluster=name), _cache=_InvocationCache())
+
+    @property
+    def environment(self) -> Mapping[str, str]:
+        return self.process.environment
+
+    @property
+    def stdin(self) -> TextIO:
+        return self.process.stdin
+
+    @property
+    def stderr(self) -> TextIO:
+        return self.process.stderr
+
+    @property
+    def screen(self) -> Screen:
+        """The screen for standard output."""
+        return Screen(self.process.stdout)
+
+    @property
+    def hints(self) -> HintCompleter:
+        """A helper that adds this invocation's options to the commands in hints."""
+        return HintCompleter(
+            self.options.specified(),
+            etcdctl_flags=self._etcdctl_flags(),
+            has_endpoints_variable="ETCDCTL_ENDPOINTS" in self.environment,
+        )
+
+    def add_to_hints(self, ssh_nodes: Sequence[str]) -> None:
+        """Add --ssh-node flags to the commands in hints, as if the user had specified them."""
+        self.options.ssh_node = list(ssh_nodes)
+
+    def _etcdctl_flags(self) -> str:
+        """Return the flags that etcdctl needs to connect to the members.
+
+        A flag is omitted if its ETCDCTL_* variable is set, because etcdctl rejects a setting that is specified twice.
+        """
+        target = self._cache.target
+        etcd = target.etcd if target is not None else None
+        if etcd is None:
+            return ""
+        flags = {"cacert": etcd.cacert, "cert": etcd.cert, "key": etcd.key, "user": etcd.username}
+        if target is not None and target.ssh_nodes and target.local_setup is None:
+            flags = {"user": etcd.username}  # The certificate was read over SSH and exists only in memory.
+        missing = {name: value for name, value in flags.items() if f"ETCDCTL_{name.upper()}" not in self.environment}
+        return " ".join(f"--{name}={shlex.quote(str(value))}" for name, value in missing.items() if value is not None)
+
+    @property
+    def output(self) -> OutputFormat:
+        return OutputFormat(self.options.output or OutputFormat.TABLE)
+
+    def print_result(
+        self, document: Document | Callable[[], Document], page: PageElement | Callable[[], PageElement]
+    ) -> None:
+        """Print `document` if the output format is JSON or YAML, and `page` otherwise.
+
+        Either argument can be a function, which is called only if its format is selected. A page function that prints
+        its own output returns None.
+        """
+        if self.output is not OutputFormat.TABLE:
+            self.screen.write(document_text(self.output, document() if callable(document) else document))
+            return
+        content = page() if callable(page) else page
+        if content is not None:
+            draw(self.screen, content)
+
+    def note(self, text: str) -> None:
+        """Print a sentence or a hint to standard error, unless --quiet is set."""
+        if not self.options.quiet:
+            draw(Screen(self.stderr), hint_block(text, label="") if text else "")
+
+    def warn(self, text: str) -> None:
+        """Print a warning to standard error, even with --quiet."""
+        draw(Screen(self.stderr), hint_block(text, label="warning: "))
+
+    def config(self) -> Config | None:
+        """Return the cached configuration, or None if there is no configuration.
+
+        Raises ConfigError if it is invalid.
+        """
+        if not self._cache.is_config_loaded:
+            self._cache.config = self._load_config()
+            self._cache.is_config_loaded = True
+        return self._cache.config
+
+    @property
+    def config_file(self) -> Path | None:
+        """The specified configuration file, or else the first default file that exists, or else None."""
+        variable = self.environment.get(CONFIG_VARIABLE)
+        if variable and not Path(variable).exists():
+            from etcd_dr.config.fields import STRAY_CHARACTERS
+
+            variable = variable.strip(STRAY_CHARACTERS)
+        specified = self.options.config or (Path(variable) if variable else None)
+        return specified or next((path for path in self.process.default_config_paths if path.is_file()), None)
+
+    def _load_config(self) -> Config | None:
+        path = self.config_file
+        variables = {name for name in self.environment if name.startswith("ETCD_DR_")}
+        if path is None and not variables:
+            return None
+        from etcd_dr.config import RESERVED_VARIABLES
+
+        if path is None and not variables - RESERVED_VARIABLES:
+            return None
+        from etcd_dr.config.load import load_config, parse_config
+
+        if path is not None:
+            return load_config(path, self.environment)
+        from_environment = parse_config("", self.environment, subject="the environment")
+        return from_environment if from_environment.model_fields_set else None
+
+    def target(self, *, queries_members: bool = True, needs_nodes: bool = False) -> Target:
+        """Return the settings of the cluster that the command operates on.
+
+        If `queries_members` is set and the settings do not describe a cluster, the cluster is detected on this machine
+        or on the --ssh-node nodes. If `needs_nodes` is set, detection also runs when the settings specify only
+        endpoints. Raises UsageError, ConfigError or NodeError.
+        """
+        target = self.configured_target(queries_members=queries_members)
+        if not queries_members:
+            return target
+        if not self._cache.has_run_detection and self.can_detect(target, needs_nodes=needs_nodes):
+            from etcd_dr.cli.detection import detect_cluster
+
+            self._cache.has_run_detection = True
+            target = detect_cluster(self, target) or target
+            self._cache.target = target
+        if target.chart_secrets is not None and target.lacks_client_certificate:
+            error = target.chart_secrets.missing_client_certificate()
+            if target.store_doubt is not None:
+                store_error = target.store_doubt
+                error.next_step = hint(error.next_step, f"In addition, {store_error.message}.", store_error.next_step)
+            return target.replace(etcd=None, etcd_error=error)
+        return target
+
+    def target_for_files(self) -> Target:
+        """Return the target for checking files, without assuming that they come from the cluster on this host."""
+        target = self.configured_target()
+        return self.target() if target.describes_cluster or target.ssh_nodes else target
+
+    def can_detect(self, target: Target, *, needs_nodes: bool) -> bool:
+        """Return whether the settings are incomplete and a node is available for cluster detection."""
+        if target.talos is not None or target.watch is not None or target.server is not None:
+            return False
+        if target.control_plane is not None:
+            return False
+        if target.ssh_nodes:
+            return True
+        if target.describes_cluster and not (needs_nodes or target.lacks_client_certificate):
+            return False
+        return self.may_be_on_node
+
+    @property
+    def may_be_on_node(self) -> bool:
+        """Whether to inspect this machine for etcd. Only root can read a node's manifests and keys."""
+        from etcd_dr.adapters.local_server import may_run_etcd
+
+        return self.process.detects_local_etcd and os.geteuid() == 0 and may_run_etcd()
+
+    def target_at(self, endpoints: Sequence[str]) -> Target:
+        """Return the target for detected endpoints, applying ETCDCTL_* variables and flags such as --cert."""
+        if self._cache.target_with_endpoints is None:
+            environment = {**self.environment, "ETCDCTL_ENDPOINTS": ",".join(endpoints)}
+            self._cache.target_with_endpoints = self._resolve_target(self.options.specified(), environment)
+        return self._cache.target_with_endpoints
+
+    def configured_target(self, *, queries_members: bool = True) -> Target:
+        """Return the target that the settings describe, without running cluster detection.
+
+        On a terminal, this prompts for a missing etcd password. Each note about the settings is printed once. Notes
+        about the etcd connection are printed only if `queries_members` is set. Raises UsageError or ConfigError.
+        """
+        if self._cache.target is None:
+            self._cache.target = self._resolve_target(self.options.specified(), self.environment)
+        target = self._cache.target
+        if queries_members and target.discovery is not None:
+            from etcd_dr.adapters.etcd.discovery import discover_endpoints
+
+            # Certificates are checked against each member's hostname, as in etcdctl 3.6. etcdctl 3.4 required the
+            # discovery domain in the certificate if insecure discovery was disabled.
+            members = ",".join(discover_endpoints(target.discovery))
+            options = {**self.options.specified(), "endpoints": members}
+            target = self._resolve_target(options, self.environment)
+            self._cache.target = target
+
+        printed = self._cache.printed_notes
+        for note in (*target.notes, *(target.etcd_notes if queries_members else ())):
+            if note not in printed:
+                printed.add(note)
+                self.note(f"note: {escape_unprintable(note)}")
+        return target
+
+    def _resolve_target(self, options: Mapping[str, Any], environment: Mapping[str, str]) -> Target:
+        from etcd_dr.config.layers import resolve_target
+
+        target = resolve_target(self.config(), options, environment)
+        if not target.describes_cluster and not target.ssh_nodes:
+            target = _with_local_server(target)
+        etcd = target.etcd
+        password = target.password
+        if etcd is None or etcd.username is None or etcd.password_file is not None:
+            return target
+        if password is None and self.stdin.isatty():
+            password = getpass.getpass(f"Password for etcd user {etcd.username}: ")
+        if password is None:
+            return target
+        return replace(
+            target, etcd=etcd.model_copy(update={"password_file": _create_password_file(password)}), password=None
+        )
+
+    def encryption(self) -> EncryptionSection:
+        """Return the encryption settings without resolving a cluster, for reading a local file."""
+        from etcd_dr.config.layers import resolve_encryption
+
+        return resolve_encryption(self.config(), self.options.specified())
+
+    def context(
+        self,
+        cancellation: Cancellation | None = None,
+        *,
+        with_events: bool = True,
+        suppressed_events: Collection[str] = (),
+        is_awaited: bool = True,
+    ) -> Context:
+        """Create the context for this invocation's workflows.
+
+        Without `cancellation`, only an interrupt stops a workflow. To avoid repeating the result in the log, pass
+        `with_events=False` to suppress all events, or list individual events in `suppressed_events`. Both are ignored
+        if the user specified --log-level. Commands that store a snapshot pass `is_awaited=False`, so that an initial
+        store outage is retried instead of losing the snapshot.
+        """
+        from etcd_dr.adapters.context import (
+            CancellationSwitch,
+            EventLog,
+            FilteredEventSink,
+            NoEvents,
+            SystemClock,
+            SystemTokens,
+        )
+        from etcd_dr.ports.context import Context
+
+        clock = SystemClock()
+        config = self.config()
+        log_settings = config.log.model_dump(exclude_unset=True) if config is not None else {}
+        level = self.options.log_level or log_settings.get("level", "warning")
+        log_format = log_settings.get("format", "text")
+        has_log_level = self.options.log_level is not None
+        events: EventSink = NoEvents()
+        if with_events or has_log_level:
+            events = EventLog(self.stderr, level=level, format=log_format, clock=clock)
+        if suppressed_events and not has_log_level:
+            events = FilteredEventSink(events, suppressed_events=frozenset(suppressed_events))
+        if self.stderr.isatty() and not (has_log_level or self.options.quiet):
+            events = StoreRetryPrinter(events, Screen(self.stderr))
+        return Context(
+            clock=clock,
+            tokens=SystemTokens(),
+            events=events,
+            progress=create_progress(Screen(self.stderr), monotonic=clock.monotonic, is_quiet=self.options.quiet),
+            cancellation=cancellation or CancellationSwitch(),
+            fail_fast=is_awaited,
+        )
+
+    @property
+    def prefers_text_logs(self) -> bool:
+        """Whether a service should log as text, because stderr is a terminal and no log format is configured."""
+        config = self.config()
+        return self.stderr.isatty() and (config is None or "format" not in config.log.model_fields_set)
+
+    def service_context(self, cancellation: Cancellation) -> Context:
+        """Create the context for the operator, which writes logs but shows no progress."""
+        from etcd_dr.adapters.context import EventLog, ServiceClock
+        from etcd_dr.config.model import LogSection
+
+        config = self.config()
+        log = config.log if config is not None else LogSection()
+        context = self.context(cancellation, is_awaited=False)
+        level = self.options.log_level or log.level
+        log_format = "text" if self.prefers_text_logs else log.format
+        events = EventLog(self.stderr, level=level, format=log_format, clock=context.clock)
+        return replace(context, clock=ServiceClock(), events=events, progress=NoProgress())
+
+
+def _with_local_server(target: Target) -> Target:
+    """Add the local etcd connection to the target if this machine is a k3s, RKE2 or k0s server."""
+    from etcd_dr.adapters.local_server import find_server
+
+    server = find_server()
+    if server is None:
+        return target
+    from etcd_dr.config.connections import EtcdSection
+
+    ca_certificate, certificate, key = map(Path, server.tls_files)
+    etcd = EtcdSection(endpoints=(server.endpoint,), cacert=ca_certificate, cert=certificate, key=key)
+    note = f"detected a {server.distribution.name} server; connecting to its etcd with the certificate {certificate}"
+    return target.replace(etcd=etcd, etcd_notes=(*target.etcd_notes, note))
+
+
+def _create_password_file(secret: str) -> Path:
+    """Write a password to an anonymous in-memory file and return its path.
+
+    The adapters read passwords only from files. The file disappears when the process exits.
+    """
+    descriptor = memfd_create("etcd-dr-password")
+    with os.fdopen(os.dup(descriptor), "w", encoding="utf-8") as file:
+        file.write(secret)
+    return Path(f"/proc/self/fd/{descriptor}")
+
+
+def confirm(
+    invocation: Invocation,
+    description: str,
+    *,
+    cluster: str,
+    yes: bool,
+    preview_hint: str = "To preview the changes, use --dry-run.",
+) -> None:
+    """Prompt the user to confirm an action by typing the cluster name, unless `yes` is set.
+
+    The prompt repeats if the input does not match. Raises Cancelled if the user quits, and UsageError if standard input
+    is not a terminal.
+    """
+    if yes:
+        return
+    if not invocation.stdin.isatty():
+        raise UsageError(
+            f"confirmation is required, but standard input is not a terminal: {description}",
+            subject=cluster,
+            next_step=hint(preview_hint, "Then add --yes to confirm without a prompt."),
+        )
+    screen = Screen(invocation.stderr)
+    screen.write(f"{escape_unprintable(description)}.\nType the cluster name ({cluster}) to continue: ")
+    while (response := read_user_input(invocation.stdin)).strip() != cluster:
+        if not response or response.strip().lower() in STOP_WORDS:
+            raise Cancelled(
+                "the operation was not confirmed, so nothing was changed",
+                subject=cluster,
+                next_step=hint(f"To confirm, run the command again and type {cluster}.", preview_hint),
+            )
+        screen.write(f"That does not match the cluster name. Type {cluster} to continue, or q to quit: ")

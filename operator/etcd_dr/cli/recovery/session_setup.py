@@ -1,0 +1,183 @@
+"""Creates the `RecoverySession` for a `recover` or `restore` command from its options and configuration."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack, closing, contextmanager
+from enum import Enum, auto
+from pathlib import Path
+
+from etcd_dr.cli.cluster_access import open_selected_store, resolve_cluster_name
+from etcd_dr.cli.invocation import Invocation
+from etcd_dr.cli.process import cancel_on_signals, home_directory, whoami
+from etcd_dr.config.target import Target
+from etcd_dr.domain.layout import ClusterLayout
+from etcd_dr.domain.text import escape_unprintable
+from etcd_dr.errors import (
+    ConfigError,
+    EtcdDrError,
+    NodeError,
+    NothingPossible,
+    RecoveryError,
+    StoreError,
+    UsageError,
+)
+from etcd_dr.hint_completion import HintCompleter
+from etcd_dr.hints import hint
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.wiring import layout_of
+from etcd_dr.wiring.members import open_control_plane
+from etcd_dr.wiring.session import ConfiguredSessionDependencies
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.recovery.session import RecoverySession, require_tls_verification
+
+
+class NodeSearch(Enum):
+    """The node discovery mode, which applies if no `control_plane` is configured."""
+
+    NONE = auto()
+    """Use only this host, and do not prompt."""
+    OPTIONAL = auto()
+    """Try to discover the nodes, and continue without node access on failure."""
+    REQUIRED = auto()
+    """Discover the nodes, and raise an error on failure."""
+    CHECKED = auto()
+    """Like REQUIRED, but record a failure in `RecoverySession.node_error` so that other checks can still run."""
+
+
+@contextmanager
+def open_session(
+    invocation: Invocation,
+    *,
+    state_dir: Path | None = None,
+    without_store: bool = False,
+    changes_cluster: bool = False,
+    nodes: NodeSearch = NodeSearch.NONE,
+    resume_flags: Sequence[str] = (),
+) -> Iterator[RecoverySession]:
+    """Open the configured store and control plane, and yield a recovery session.
+
+    `resume_flags` are added to any resume or abort command in an error's hint. A signal cancels the session's context.
+    Event logging is disabled because the commands print their own progress.
+
+    Raises UsageError if `changes_cluster` is true and TLS certificate verification is disabled.
+    """
+    target = invocation.target() if nodes is NodeSearch.NONE else invocation.configured_target()
+    if changes_cluster:
+        require_tls_verification(target)
+    with ExitStack() as stack:
+        state_dir_flags = [f"--state-dir {shlex.quote(str(state_dir))}"] if state_dir is not None else []
+        flags = [*resume_flags, "--without-store"] if without_store else resume_flags
+        stack.enter_context(_add_flags_to_hints(state_dir_flags, flags))
+        context = invocation.context(stack.enter_context(cancel_on_signals()), with_events=False)
+        store: ObjectStore | None = None
+        if target.store is not None:
+            target, store = stack.enter_context(open_selected_store(target, context))
+        cluster = _resolve_cluster_name(
+            target, store, context, needs_store=nodes in (NodeSearch.REQUIRED, NodeSearch.CHECKED)
+        )
+        layout = layout_of(target.store, cluster) if target.store is not None else ClusterLayout("", cluster)
+        node_error = None
+        if _should_discover_nodes(invocation, target, nodes):
+            archive = Archive(store, layout, context) if store is not None else None
+            target, node_error = _discover_nodes(invocation, target, archive, context, nodes)
+            if changes_cluster:
+                require_tls_verification(target)
+        plane = None
+        if target.control_plane is not None:
+            plane = stack.enter_context(closing(open_control_plane(target, context)))
+        yield RecoverySession(
+            dependencies=ConfiguredSessionDependencies(),
+            target=target,
+            store=store,
+            layout=layout,
+            control_plane=plane,
+            context=context,
+            state_dir=state_dir or target.state_dir or default_state_dir(invocation.environment),
+            without_store=without_store or store is None,
+            author=whoami(),
+            complete_commands=invocation.hints.complete,
+            note=invocation.note,
+            node_error=node_error,
+        )
+
+
+def _should_discover_nodes(invocation: Invocation, target: Target, search: NodeSearch) -> bool:
+    if search is NodeSearch.NONE or target.control_plane is not None or target.talos is not None:
+        return False
+    if search is not NodeSearch.OPTIONAL:
+        return True
+    if target.server is not None:
+        return False
+    has_only_helm_values = target.chart_secrets is not None and target.watch is None
+    is_requested = target.ssh is not None or has_only_helm_values
+    return is_requested or not target.describes_cluster or invocation.can_detect(target, needs_nodes=True)
+
+
+def _discover_nodes(
+    invocation: Invocation, target: Target, archive: Archive | None, context: Context, search: NodeSearch
+) -> tuple[Target, EtcdDrError | None]:
+    """Discover the nodes, and return the updated target and any error that the discovery mode tolerates."""
+    from etcd_dr.cli.recovery.nodes import find_nodes  # Loads cryptography, ssl and yaml.
+
+    try:
+        detected = find_nodes(invocation, target, archive, context, is_required=search is not NodeSearch.OPTIONAL)
+    except (NodeError, ConfigError, NothingPossible, UsageError) as error:
+        has_nothing_else = archive is None and not target.has_members
+        if search is NodeSearch.REQUIRED or has_nothing_else:
+            raise
+        if search is NodeSearch.OPTIONAL:
+            invocation.note(
+                hint(
+                    f"note: continuing without node access: {escape_unprintable(str(error))}",
+                    invocation.hints.complete(error.next_step),
+                )
+            )
+        if target.chart_secrets is not None and target.lacks_client_certificate:
+            target = target.replace(etcd=None, etcd_error=target.chart_secrets.missing_client_certificate())
+        return target, error
+    return target.replace(etcd=detected.etcd, control_plane=detected.control_plane), None
+
+
+@contextmanager
+def _add_flags_to_hints(state_dir_flags: Sequence[str], resume_flags: Sequence[str]) -> Iterator[None]:
+    """Add the user's flags to the commands in an error's hint.
+
+    Without these flags, the suggested commands would fail on a check that the user has already overridden.
+    """
+    try:
+        yield
+    except EtcdDrError as error:
+        all_flags = [*state_dir_flags, *resume_flags]
+        flags_by_command = {"recover resume": all_flags, "recover abort": all_flags, "recover status": state_dir_flags}
+        error.next_step = HintCompleter(flags_by_command=flags_by_command).complete(error.next_step)
+        raise
+
+
+def default_state_dir(environment: Mapping[str, str]) -> Path:
+    """Return the default state directory, following the XDG Base Directory Specification.
+
+    Raises ConfigError if neither $XDG_STATE_HOME nor the home directory is available.
+    """
+    state_home = environment.get("XDG_STATE_HOME", "")
+    if os.path.isabs(state_home):  # noqa: PTH117 - the value is a string
+        return Path(state_home) / "etcd-dr"
+    return home_directory(next_step="Specify a persistent directory with --state-dir DIR") / ".local/state/etcd-dr"
+
+
+def _resolve_cluster_name(target: Target, store: ObjectStore | None, context: Context, *, needs_store: bool) -> str:
+    if store is None:
+        return target.effective_name
+    try:
+        return resolve_cluster_name(target, store, context)
+    except StoreError as error:
+        if needs_store:
+            raise
+        raise RecoveryError(
+            f"cannot read the cluster's name from the store: {error.message}",
+            subject=store.url(),
+            next_step=hint(error.next_step, "To continue without reading the store, add --cluster NAME."),
+        ) from error

@@ -1,0 +1,248 @@
+"""Formats configuration errors and suggests corrections.
+
+- If a scalar appears in place of a section (`schedule: hourly`), the suggestion shows the section with the first field
+  that accepts the value. The guess is never applied automatically, because a setting such as `retention: 7d` determines
+  which snapshots are deleted.
+- An unknown key is checked for misspellings, names used by other tools and wrong nesting.
+- Messages never include a value that may be a secret.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Hashable, Iterator, Sequence
+from difflib import get_close_matches
+from pathlib import Path
+from types import NoneType
+from typing import Any, cast, get_args
+
+import yaml
+from pydantic import BaseModel, ValidationError
+
+from etcd_dr.config.fields import CONFIG_DIRECTORY, CorrectableValue, accepted_types
+from etcd_dr.config.model import Config
+from etcd_dr.config.stores import StoreSection, parse_store_url
+from etcd_dr.domain.layout import is_cluster_name
+from etcd_dr.domain.validation_messages import MISSING, NOT_A_MAPPING, UNKNOWN_KEY, describe_validation_errors
+
+_MAX_SHOWN_VALUE_LENGTH = 60
+"""The maximum length of a value in an error message. Longer values could be keys or tokens."""
+_EXAMPLES = {
+    "cron": "daily",
+    "endpoints": ["https://10.0.0.1:2379"],
+    "platform": "static-pod",
+    "store": "NAME",
+    "path": "/DIRECTORY",
+}
+_KEY_SYNONYMS = {
+    "cacert": "ca ca_cert ca_file trusted_ca_file",
+    "ca_file": "ca ca_cert cacert",
+    "cert": "cert_file client_cert crt",
+    "key": "key_file client_key",
+    "insecure_skip_tls_verify": "insecure skip_tls_verify",
+    "endpoints": "servers hosts urls members",
+    "endpoint": "url host server",
+    "path_style": "s3_force_path_style use_path_style",
+    "keep_within": "ttl max_age window days",
+    "keep_last": "count max number",
+    "cron": "schedule every interval",
+    "interval": "every period",
+    "time_zone": "tz zone",
+}
+"""Maps configuration keys to the space-separated names that other tools use for them."""
+
+
+def explain_config_errors(error: ValidationError, document: object) -> list[str]:
+    """Return a one-line message for each validation error in the document."""
+    errors = list(describe_validation_errors(error))
+    missing = [key_path for key_path, message in errors if message == MISSING]
+    empty = _find_empty_keys(error)
+    return [
+        _format_error(key_path, message, document, missing=missing, is_empty=key_path in empty)
+        for key_path, message in errors
+    ]
+
+
+def _find_empty_keys(error: ValidationError) -> set[str]:
+    """Return the paths of the known keys that require a value and have none."""
+    return {
+        ".".join(map(str, item["loc"]))
+        for item in error.errors()
+        if item["input"] is None and (item["type"].endswith("_type") or item["type"] == "literal_error")
+    }
+
+
+def _format_error(key_path: str, message: str, document: object, *, missing: Sequence[str], is_empty: bool) -> str:
+    """Format an error with its key path and a suggestion. List entries are identified by name if possible."""
+    parts = key_path.split(".") if key_path else []
+    display_parts = []
+    for part in parts:
+        document = _get_child(document, part)
+        name = document.get("name") if part.isdigit() and isinstance(document, dict) else None
+        display_parts.append(name if isinstance(name, str) and is_cluster_name(name) else part)
+    if message == UNKNOWN_KEY and (suggestion := _suggest_key(parts, missing)):
+        message += f" ({suggestion})"
+    elif message == NOT_A_MAPPING and parts:
+        section, is_optional = _section_at(parts)
+        line = f"use {parts[-1]}: {{NAME: VALUE}}"
+        message += (
+            f"; {line if section is None else _suggest_section(section, parts[-1], document, is_optional=is_optional)}"
+        )
+    elif is_empty:
+        message += ", but is empty"
+    return f"{'.'.join(display_parts)}: {message}" if display_parts else message
+
+
+def _get_child(document: object, part: str) -> object:
+    if isinstance(document, list) and part.isdigit() and int(part) < len(document):
+        return document[int(part)]
+    if part == "0" and not isinstance(document, list) and not (isinstance(document, dict) and part in document):
+        return document  # A single entry was written in place of a list.
+    return document.get(part) if isinstance(document, dict) else None
+
+
+def _suggest_key(parts: Sequence[str], missing: Sequence[str]) -> str:
+    """Return a suggestion for an unknown key, or an empty string if no key is similar.
+
+    `missing` lists the paths of missing required keys. Those in the same section are suggested as a last resort.
+    """
+    section, _ = _section_at(parts[:-1])
+    if section is None:
+        return ""
+    key = re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", parts[-1]).replace("-", "_").lower()
+    fields = section.model_fields
+    if matches := [name for name in fields if name == key or key in _KEY_SYNONYMS.get(name, "").split()]:
+        return f"did you mean {matches[0]}?"
+    parents = [part for part in parts[:-1] if not part.isdigit()]
+    outer, _ = _section_at(parents[:-1])
+    if parents and outer is not None and key in outer.model_fields:
+        return f"move this key up to the same level as {parents[-1]}"
+
+    subsections = []
+    for name in fields:
+        inner, _ = _section_at([*parts[:-1], name])
+        if inner is not None and key in inner.model_fields:
+            subsections.append(name)
+    if len(subsections) == 1:
+        return f"did you mean {subsections[0]}.{key}?"
+
+    if similar_keys := get_close_matches(key, fields, 1):
+        return f"did you mean {similar_keys[0]}?"
+    for key_path in missing:
+        parent_path, _, missing_key = key_path.rpartition(".")
+        if parent_path == ".".join(parts[:-1]):
+            return f"did you mean {missing_key}?"
+    return ""
+
+
+def _section_at(path: Sequence[str]) -> tuple[type[BaseModel] | None, bool]:
+    """Return the section type at a key path and whether it is optional, or (None, False) if there is no section."""
+    section: type[BaseModel] = Config
+    is_optional = False
+    for part in path:
+        if part.isdigit():
+            continue
+        field = section.model_fields.get(part)
+        subsection = next(_sections_in(field.annotation), None) if field is not None else None
+        if field is None or subsection is None:
+            return None, False
+        section = subsection
+        is_optional = NoneType in get_args(field.annotation)
+    return section, is_optional
+
+
+def _sections_in(annotation: Any) -> Iterator[type[BaseModel]]:
+    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
+        yield annotation
+    for inner in get_args(annotation):
+        yield from _sections_in(inner)
+
+
+def _suggest_section(section: type[BaseModel], key: str, value: object, *, is_optional: bool) -> str:
+    """Suggest the full form of a section that was written as the scalar `key: value`."""
+    key_prefix = "" if key.isdigit() else f"{key}: "
+    if section is StoreSection and isinstance(value, str):
+        return _suggest_store(key_prefix, value)
+    fields = section.model_fields
+    required = [name for name, field in fields.items() if field.is_required()]
+    if isinstance(value, bool) and "enabled" not in fields and (is_optional or not value):
+        if not value:
+            return f"use {key_prefix}null" if is_optional else f"remove {key}"
+        if not required:
+            return f"use {key_prefix}{{}}"
+    hints = []
+    for name in required or fields:
+        problems = _validation_errors(section, name, value)
+        field_errors = [message for key_path, message in problems if key_path.split(".")[0] == name]
+        if not field_errors and _is_likely_field(section, name, value):
+            section_errors = [message for key_path, message in problems if not key_path]
+            return "; ".join(
+                [f"use {key_prefix}{_format_section(section, name, value, is_complete=not problems)}", *section_errors]
+            )
+        hints += [f"invalid value for {name}: {correction}" for correction in _corrections(section, name, value)]
+    if hints and not isinstance(value, bool):
+        return hints[0]
+    name = next(iter(required or fields))
+    return f"for example, {key_prefix}{_format_section(section, name, _EXAMPLES.get(name, '…'), is_complete=len(required) < 2)}"
+
+
+def _validation_errors(section: type[BaseModel], name: str, value: object) -> list[tuple[str, str]]:
+    try:
+        section.model_validate({name: value}, context={CONFIG_DIRECTORY: None})
+    except ValidationError as error:
+        return list(describe_validation_errors(error))
+    return []
+
+
+def _corrections(section: type[BaseModel], name: str, value: object) -> list[str]:
+    """Validate a value for one field, and return the error messages that suggest a correction."""
+    try:
+        section.model_validate({name: value}, context={CONFIG_DIRECTORY: None})
+    except ValidationError as error:
+        causes = (item.get("ctx", {}).get("error") for item in error.errors() if item["loc"][:1] == (name,))
+        return [str(cause) for cause in causes if isinstance(cause, CorrectableValue)]
+    return []
+
+
+def _is_likely_field(section: type[BaseModel], name: str, value: object) -> bool:
+    """Return whether the user probably intended the value for this field, given that the field accepts it.
+
+    An optional free-text field is not a likely match, because it accepts any string. A path must contain a slash.
+    """
+    field = section.model_fields[name]
+    if field.is_required() or not isinstance(value, str):
+        return True
+    kinds = accepted_types(cast("Hashable", field.annotation)) - {NoneType}
+    if kinds == {Path}:
+        return "/" in value
+    return kinds != {str} or bool(_validation_errors(section, name, "\0"))
+
+
+def _format_section(section: type[BaseModel], name: str, value: object, *, is_complete: bool) -> str:
+    """Format a section that sets one field as inline YAML, redacting the value if it may be a secret."""
+    is_disabled_by_default = "enabled" in section.model_fields and section.model_fields["enabled"].default is False
+    settings = {"enabled": True, name: value} if is_disabled_by_default and name != "enabled" else {name: value}
+    text = _dump_inline(settings)
+    if (
+        not section.model_fields[name].repr
+        or len(_dump_inline(value)) > _MAX_SHOWN_VALUE_LENGTH
+        or re.search(r"://[^/]*@", text)
+    ):
+        text = _dump_inline({**settings, name: "…"})
+    return text if is_complete else f"{text[:-1]}, …}}"
+
+
+def _dump_inline(value: object) -> str:
+    text = yaml.safe_dump(value, default_flow_style=True, width=10_000, allow_unicode=True, sort_keys=False)
+    return text.removesuffix("...\n").strip()
+
+
+def _suggest_store(key_prefix: str, text: str) -> str:
+    """Suggest the store section that is equivalent to a store URL."""
+    try:
+        store = parse_store_url(text)
+    except ValueError as error:
+        return str(error)
+    name = re.sub(r"[^a-z0-9-]", "-", store.s3.bucket) if store.s3 is not None else "backups"
+    settings = {"prefix": store.prefix, store.kind: store.settings.model_dump(mode="json", exclude_unset=True)}
+    return f"use {key_prefix}{_dump_inline({'name': name, **{key: value for key, value in settings.items() if value}})}"

@@ -1,0 +1,95 @@
+"""Fingerprints that identify the cluster that a database belongs to.
+
+etcd's cluster ID is unreliable for this purpose. `etcdutl snapshot restore` with only `--data-dir` gives every cluster
+the same ID, while a restore with a name and URLs gives the same cluster a new ID.
+
+A Kubernetes cluster is identified by the UID of its `kube-system` namespace, which is random and never changes. Other
+clusters are identified by a sample of live records, which survive a restore. Two databases match if they have the same
+records at the same revisions. Records that a database no longer contains are ignored.
+
+Fingerprints are stored in unencrypted manifests, so they contain only digests, salted with the cluster name. A record
+contributes a single digest byte, which is too little to confirm a guess of its content.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Collection, Iterable, Mapping
+from enum import Enum, auto
+from hashlib import sha256
+from typing import Self
+
+from etcd_dr.domain.records import StoredRecord
+
+RecordLookup = Callable[[Collection[bytes]], Mapping[bytes, bytes]]
+"""A function that looks up records in a database's `key` bucket by their revision keys."""
+MAX_SAMPLE_RECORDS = 32
+_SAMPLE_RECORD = re.compile(r"(\d{1,18})_(\d{1,18}):(\w+)", re.ASCII)
+_UID_DIGITS = 32
+_RECORD_DIGITS = 2
+
+
+class ClusterMatch(Enum):
+    """Whether two databases belong to the same cluster. The result is UNKNOWN if they have no comparable data."""
+
+    SAME = auto()
+    DIFFERENT = auto()
+    UNKNOWN = auto()
+
+
+class ClusterFingerprint(StoredRecord):
+    """A fingerprint that distinguishes the cluster from other clusters."""
+
+    namespaces: tuple[str, ...] = ()
+    """For each Kubernetes cluster in the database, 16 bytes of the digest of the UID of the `kube-system` namespace.
+    Empty if the namespace is encrypted."""
+    records: tuple[str, ...] = ()
+    """For an etcd without Kubernetes data, the position and one digest byte of some sample records, in the form
+    `<revision>_<number>:<byte>`."""
+
+    @classmethod
+    def of(cls, uids: Iterable[str], records: Mapping[bytes, bytes], *, cluster: str) -> Self:
+        """Create a fingerprint from `kube-system` UIDs and sample records, keyed by their position in the `key` bucket.
+
+        The UID of an encrypted namespace is an empty string.
+        """
+        return cls(
+            namespaces=tuple(sorted(_digest(uid.encode(), cluster)[:_UID_DIGITS] if uid else "" for uid in uids)),
+            records=tuple(
+                f"{int.from_bytes(position[:8])}_{int.from_bytes(position[9:17])}:"
+                f"{_record_digest(position, record, cluster)}"
+                for position, record in sorted(records.items())
+            ),
+        )
+
+    def compare(self, other: ClusterFingerprint, *, cluster: str, records_at: RecordLookup) -> ClusterMatch:
+        """Determine whether `other` belongs to the same cluster. `records_at` must read from the other database."""
+        uids = set(self.namespaces)
+        other_uids = set(other.namespaces)
+        if uids & other_uids - {""}:
+            return ClusterMatch.SAME
+        if uids and other != EMPTY_FINGERPRINT and "" not in uids | other_uids:  # Kubernetes never deletes kube-system.
+            return ClusterMatch.DIFFERENT
+        digests = {
+            int(match[1]).to_bytes(8) + b"_" + int(match[2]).to_bytes(8): match[3]
+            for match in map(_SAMPLE_RECORD.fullmatch, self.records)
+            if match
+        }
+        other_records = records_at(digests)
+        if not other_records:
+            return ClusterMatch.UNKNOWN
+        matching = sum(
+            _record_digest(position, record, cluster) == digests[position] for position, record in other_records.items()
+        )
+        return ClusterMatch.SAME if 2 * matching > len(other_records) else ClusterMatch.DIFFERENT
+
+
+EMPTY_FINGERPRINT = ClusterFingerprint()
+
+
+def _digest(content: bytes, cluster: str) -> str:
+    return sha256(f"etcd-dr:{cluster}\0".encode() + content).hexdigest()
+
+
+def _record_digest(position: bytes, record: bytes, cluster: str) -> str:
+    return _digest(position + record, cluster)[:_RECORD_DIGITS]

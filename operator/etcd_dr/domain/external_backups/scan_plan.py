@@ -1,0 +1,255 @@
+"""Selects the files to read from a listing of external backups.
+
+Every listed file is either evaluated or counted as skipped. `BackupClassifier` decides whether a file that was read is
+a backup.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from enum import Enum, auto
+
+from etcd_dr.domain.backup_names import (
+    MAX_DATE_ERROR,
+    infer_utc_offsets,
+    infer_utc_offsets_from_dates,
+    parse_backup_name,
+    series_key,
+)
+from etcd_dr.domain.external_backups.classification import BackupClassifier, describe_auxiliary_name, is_named_as_backup
+from etcd_dr.domain.external_backups.file_kind import BackupContent
+from etcd_dr.domain.external_backups.ledger import BadFile, file_token
+from etcd_dr.domain.snapshots.manifest import ExternalBackupLocation
+
+_SETTLE_TIME = timedelta(minutes=1)
+_MAX_BAD_FILES = 1000
+_EXTRA_SKIPPED_FILES = 100
+"""In each name group, at most this many files are inspected in addition to the `newest` backups."""
+NATIVE_SNAPSHOTS = "snapshots created by etcd-dr"
+_SNAPSHOT_ID = r"\d{8}T\d{6}Z-[0-9a-f]{12}"
+_NATIVE_DATABASE = re.compile(rf"(?:.*/)?{_SNAPSHOT_ID}/data", re.ASCII)
+_NATIVE_FILE = re.compile(
+    rf"(?:.*/)?(?:v1/[^/]+/(?:(?:recoveries|claims)/.*|[^/]+\.json)|{_SNAPSHOT_ID}(?:/.*|\.json))",
+    re.IGNORECASE | re.ASCII,
+)
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class ListedBackupFile:
+    """A file in the listing of an external backup store.
+
+    `name` is relative to the store's prefix. `modified_at` is truncated to seconds, because S3 reports different
+    precision for listings and single objects. `utc_offset` is the inferred offset for a name without a time zone.
+    """
+
+    name: str
+    size_bytes: int
+    modified_at: datetime
+    utc_offset: timedelta = field(default=timedelta(), compare=False)
+
+    @property
+    def token(self) -> str:
+        return file_token(self.name, self.size_bytes, self.modified_at)
+
+    @property
+    def taken_at(self) -> datetime:
+        """The estimated time of the backup, from the file name or else from the modification time.
+
+        If the name contains only a date, as in `etcd-$(date +%F).db`, a modification time on that day is preferred.
+        """
+        parsed = parse_backup_name(self.name).with_utc_offset(self.utc_offset)
+        if parsed.taken_at is None or parsed.taken_at > self.modified_at:
+            return self.modified_at
+        is_same_day = parsed.is_approximate and self.modified_at - parsed.taken_at < MAX_DATE_ERROR - self.utc_offset
+        return self.modified_at if is_same_day else parsed.taken_at
+
+    def is_settled(self, now: datetime) -> bool:
+        """Return whether the file has been unmodified for at least a minute.
+
+        A file that is dated a minute or more in the future also qualifies. Such a file can only be checked for changes
+        while it is read.
+        """
+        return abs(now - self.modified_at) >= _SETTLE_TIME
+
+    def to_record(self, store_url: str) -> ExternalBackupLocation:
+        """Return the reference to this file that is stored in a manifest."""
+        return ExternalBackupLocation(
+            store=store_url, name=self.name, size_bytes=self.size_bytes, modified_at=self.modified_at
+        )
+
+
+def with_utc_offsets(files: Iterable[ListedBackupFile]) -> list[ListedBackupFile]:
+    """Return the files with `utc_offset` inferred from the other files in the same series."""
+    result: list[ListedBackupFile] = []
+    series: defaultdict[tuple[str, bool], list[tuple[datetime, ListedBackupFile]]] = defaultdict(list)
+    for file in files:
+        parsed = parse_backup_name(file.name)
+        if parsed.taken_at is None or not parsed.assumption:
+            result.append(file)
+        else:
+            series[series_key(file.name), parsed.is_approximate].append((parsed.taken_at, file))
+    for (_, is_rough), dated_files in series.items():
+        dated_files.sort()
+        infer_offsets = infer_utc_offsets_from_dates if is_rough else infer_utc_offsets
+        offsets = infer_offsets([(taken_at, file.modified_at) for taken_at, file in dated_files])
+        result += [replace(file, utc_offset=offset) for (_, file), offset in zip(dated_files, offsets, strict=True)]
+    return result
+
+
+class NameGroup(Enum):
+    """A category of file names. Each has its own read limit, so that unrelated files do not displace backups."""
+
+    BACKUP = auto()
+    NEUTRAL = auto()
+    AUXILIARY = auto()
+
+    @classmethod
+    def of(cls, name: str) -> NameGroup:
+        if describe_auxiliary_name(name):
+            return cls.AUXILIARY
+        return cls.BACKUP if is_named_as_backup(name) else cls.NEUTRAL
+
+
+@dataclass(frozen=True, slots=True)
+class BackupScanPlan:
+    """The listed files that have not been read yet. All tuples are ordered newest first."""
+
+    to_read: tuple[ListedBackupFile, ...] = ()
+    unsettled: tuple[ListedBackupFile, ...] = ()
+    """Files that may still be being written."""
+    reserve: Mapping[NameGroup, tuple[ListedBackupFile, ...]] = field(default_factory=dict)
+    """Files beyond the read limit. One of them is read for each file of its group that is not a backup."""
+    skipped_counts: Mapping[str, int] = field(default_factory=dict)
+    """The number of files that are skipped without inspection, by category."""
+    beyond_limit: int = 0
+    """The number of files beyond the read limit that do not have an auxiliary name."""
+
+    def without_first(self) -> BackupScanPlan:
+        """Return a copy without the first file of `to_read`."""
+        return replace(self, to_read=self.to_read[1:])
+
+    def with_replacement_for(self, skipped: ListedBackupFile) -> BackupScanPlan:
+        """Return a copy with the next older file added to `to_read` in place of a skipped file."""
+        group = NameGroup.of(skipped.name)
+        if not self.reserve.get(group):
+            return self
+        replacement, *rest = self.reserve[group]
+        description = describe_auxiliary_name(replacement.name)
+        return replace(
+            self,
+            to_read=tuple(sorted((*self.to_read, replacement), key=_age_order, reverse=True)),
+            reserve={**self.reserve, group: tuple(rest)},
+            skipped_counts=Counter(self.skipped_counts) - Counter([description]),
+            beyond_limit=self.beyond_limit if description else self.beyond_limit - 1,
+        )
+
+
+def _age_order(file: ListedBackupFile | BadFile) -> tuple[datetime, str]:
+    return file.taken_at, file.name
+
+
+def plan_backup_scan(
+    files: Iterable[ListedBackupFile],
+    *,
+    read_tokens: Collection[str],
+    skipped_tokens: Collection[str],
+    newest: int,
+    now: datetime | None,
+    include_native: bool = False,
+) -> BackupScanPlan:
+    """Select the files to read, which are the `newest` files of each name group, not counting skipped files.
+
+    `read_tokens` identifies all files that were already read, and `skipped_tokens` the subset that were not backups.
+    `now` is None if the store lists only complete files. If `include_native` is true and there are no other candidates,
+    snapshots created by etcd-dr are selected.
+    """
+    groups: dict[NameGroup, list[ListedBackupFile]] = {group: [] for group in NameGroup}
+    native_files: list[ListedBackupFile] = []
+    for file in with_utc_offsets(files):
+        if _NATIVE_FILE.fullmatch(file.name):
+            native_files.append(file)
+        else:
+            groups[NameGroup.of(file.name)].append(file)
+    skipped_counts = Counter({NATIVE_SNAPSHOTS: len(native_files)})
+    if include_native and not groups[NameGroup.BACKUP] and not groups[NameGroup.NEUTRAL]:
+        groups[NameGroup.NEUTRAL] = [file for file in native_files if _NATIVE_DATABASE.fullmatch(file.name)]
+        skipped_counts[NATIVE_SNAPSHOTS] -= len(groups[NameGroup.NEUTRAL])
+
+    to_read: list[ListedBackupFile] = []
+    unsettled: list[ListedBackupFile] = []
+    reserve: dict[NameGroup, tuple[ListedBackupFile, ...]] = {}
+    beyond_limit = 0
+    for group, group_files in groups.items():
+        selected, older, replacements = _apply_limit(
+            group_files, read_tokens=read_tokens, skipped_tokens=skipped_tokens, newest=newest
+        )
+        changing = [file for file in selected if now is not None and not file.is_settled(now)]
+        to_read += [file for file in selected if now is None or file.is_settled(now)]
+        reserve[group] = tuple(file for file in older[:replacements] if now is None or file.is_settled(now))
+        if group is NameGroup.AUXILIARY:  # an active log is not a backup in progress
+            skipped_counts.update(describe_auxiliary_name(file.name) for file in (*changing, *older))
+        else:
+            unsettled += changing
+            beyond_limit += len(older)
+    return BackupScanPlan(
+        to_read=tuple(sorted(to_read, key=_age_order, reverse=True)),
+        unsettled=tuple(sorted(unsettled, key=_age_order, reverse=True)),
+        reserve=reserve,
+        skipped_counts=+skipped_counts,
+        beyond_limit=beyond_limit,
+    )
+
+
+def _apply_limit(
+    files: Iterable[ListedBackupFile], *, read_tokens: Collection[str], skipped_tokens: Collection[str], newest: int
+) -> tuple[list[ListedBackupFile], list[ListedBackupFile], int]:
+    """Return the new files within the read limit, the new files beyond it, and how many replacements are allowed."""
+    selected: list[ListedBackupFile] = []
+    older: list[ListedBackupFile] = []
+    backups_left = newest
+    files_left = newest + _EXTRA_SKIPPED_FILES
+    for file in sorted(files, key=_age_order, reverse=True):
+        is_within_limit = backups_left > 0 and files_left > 0
+        if file.token not in read_tokens:
+            destination = selected if is_within_limit else older
+            destination.append(file)
+        if is_within_limit:
+            if file.token not in skipped_tokens:
+                backups_left -= 1
+            files_left -= 1
+    return selected, older, files_left
+
+
+def classify_bad_files(
+    bad: Iterable[BadFile], files: Iterable[ListedBackupFile], good_names: Iterable[str], *, newest: int
+) -> tuple[BadFile, ...]:
+    """Return the records to keep, newest first, with `is_backup` set.
+
+    A record is dropped if its file is gone or if an earlier release wrote it. The number of records is limited, but
+    skipped files never displace failed backups, and every skipped file within the read limit is kept.
+    """
+    tokens = {file.token for file in files}
+    present = sorted(
+        (file for file in bad if file.token in tokens and file.is_classified), key=_age_order, reverse=True
+    )
+    classifier = BackupClassifier(
+        [*good_names, *(file.name for file in present if file.content == BackupContent.DATABASE)]
+    )
+    records: list[BadFile] = []
+    backups_left = max(_MAX_BAD_FILES, len(NameGroup) * newest)
+    skipped_left = dict.fromkeys(NameGroup, newest + _EXTRA_SKIPPED_FILES)
+    for file in present:
+        if classifier.is_backup(file.name, BackupContent(file.content)):
+            backups_left -= 1
+            if backups_left >= 0:
+                records.append(file.replace(is_backup=True))
+        else:
+            group = NameGroup.of(file.name)
+            skipped_left[group] -= 1
+            if skipped_left[group] >= 0:
+                records.append(file.replace(is_backup=False))
+    return tuple(records)

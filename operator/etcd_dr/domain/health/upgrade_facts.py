@@ -1,0 +1,214 @@
+"""The input of the upgrade rules: the current and target versions, and each member's files and settings.
+
+Anything that could not be inspected is recorded too, so that an incomplete check is never reported as safe.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from functools import cached_property
+
+from etcd_dr.domain.cluster import Member
+from etcd_dr.domain.database import DatabasePeek
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.health.cluster_check import ClusterCheck
+from etcd_dr.domain.members.member_records import DATABASE, FILES, MemberRecords
+from etcd_dr.domain.nodes.etcd import SettingsBySource
+from etcd_dr.domain.nodes.platforms import Platform
+from etcd_dr.domain.nodes.releases import MinorVersion, UpgradeTarget, format_minor, minors_between
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.stored_membership import MisrecordedMember
+
+SETTINGS = "settings"
+STARTUP_SOURCES = (*FILES, SETTINGS)
+"""The sources that etcd reads at startup."""
+PROGRAM_LABEL_PREFIX = "program-before-upgrade/"
+"""The prefix of the snapshot labels that record each node's etcd binary or image before an upgrade."""
+DATABASE_MEMBERSHIP_SINCE: MinorVersion = (3, 6)
+"""The first minor version that reads the cluster membership from the database."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberUpgradeFacts:
+    """The information collected about one member before an upgrade.
+
+    - `member_id` is None for a file that cannot be attributed to a member.
+    - `running` is the version that the member reports, and `program` is its image or binary.
+    - `uninspected` maps each source that could not be inspected to the reason.
+    - `node` is the node's configured name or address. It is empty if no node was reached.
+    """
+
+    label: str
+    member_id: int | None = None
+    running: EtcdVersion | None = None
+    records: MemberRecords | None = None
+    settings: SettingsBySource | None = None
+    program: str = ""
+    uninspected: Mapping[str, str] = field(default_factory=dict)
+    node: str = ""
+
+    @property
+    def errors_by_source(self) -> Mapping[str, str]:
+        """The error message for each startup source, or an empty string for a source that was read successfully."""
+        read_errors = self.records.read_errors if self.records is not None else {}
+        return {source: self.uninspected.get(source) or read_errors.get(source, "") for source in STARTUP_SOURCES}
+
+    @property
+    def inspected_sources(self) -> list[str]:
+        return [source for source, reason in self.errors_by_source.items() if not reason]
+
+    def with_database(self, database: DatabasePeek) -> MemberUpgradeFacts:
+        """Return a copy with the given database metadata, clearing any earlier error from reading the database."""
+        records = self.records or MemberRecords(self.member_id)
+        read_errors = {source: reason for source, reason in records.read_errors.items() if source != DATABASE}
+        uninspected = {source: reason for source, reason in self.uninspected.items() if source != DATABASE}
+        return replace(
+            self, records=replace(records, database=database, read_errors=read_errors), uninspected=uninspected
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class RollbackSnapshot:
+    """A pinned, verified snapshot for rolling back an upgrade.
+
+    It must have the previous minor version and the same members. All fields come from the snapshot's manifest and
+    labels, so no separate record is stored. `programs` maps each node to its previous etcd binary or image.
+    """
+
+    id: str
+    taken_at: datetime
+    version: EtcdVersion
+    revision: int
+    members: frozenset[str]
+    programs: Mapping[str, str] = field(default_factory=dict)
+    is_encrypted: bool = False
+
+    @classmethod
+    def of(cls, snapshot: Snapshot) -> RollbackSnapshot | None:
+        """Return the rollback details of a snapshot, or None if its etcd version is unknown."""
+        manifest = snapshot.manifest
+        version = EtcdVersion.parse(manifest.source.etcd_version or "")
+        if version is None:
+            return None
+
+        labels = snapshot.summary.labels
+        return cls(
+            id=manifest.id,
+            taken_at=snapshot.taken_at,
+            version=version,
+            revision=manifest.database.revision,
+            members=frozenset(member.id for member in manifest.topology),
+            programs={
+                name.removeprefix(PROGRAM_LABEL_PREFIX): labels[name]
+                for name in labels
+                if name.startswith(PROGRAM_LABEL_PREFIX)
+            },
+            is_encrypted=snapshot.is_encrypted,
+        )
+
+
+def find_rollback_snapshot(catalog: Catalog, *, minor: MinorVersion | None) -> RollbackSnapshot | None:
+    """Return the newest pinned, verified snapshot of an etcd minor version, or of any version if `minor` is None."""
+    candidates = (
+        RollbackSnapshot.of(snapshot) for snapshot in catalog.snapshots if snapshot.is_pinned and snapshot.is_verified
+    )
+    matching = (candidate for candidate in candidates if candidate and minor in (None, candidate.version.major_minor))
+    return max(matching, key=lambda candidate: candidate.taken_at, default=None)
+
+
+def live_members(cluster: ClusterCheck, running: EtcdVersion) -> tuple[Member, ...] | None:
+    """Return the live member list for comparison with the databases, or None if it is unavailable.
+
+    Also returns None for etcd 3.6 and later, because their member list comes from the database itself.
+    """
+    member_list = cluster.view.reported_members
+    return member_list.members if member_list is not None and running.major_minor < DATABASE_MEMBERSHIP_SINCE else None
+
+
+@dataclass(frozen=True)  # `cached_property` does not work with slots.
+class UpgradeFacts:
+    """The information collected about a cluster before an upgrade.
+
+    - `running` is the lowest member version, or the version that wrote the inspected file. Its patch number is
+      meaningful only if `is_patch_known` is true.
+    - `requested_version` is the value of --to.
+    - `cluster` is None if no member was queried.
+    - `skipped_checks` maps each cluster-wide check that could not run to the reason.
+    """
+
+    target: UpgradeTarget
+    running: EtcdVersion
+    members: Sequence[MemberUpgradeFacts]
+    platform: Platform
+    requested_version: str = ""
+    is_patch_known: bool = True
+    cluster: ClusterCheck | None = None
+    rollback_snapshot: RollbackSnapshot | None = None
+    has_store: bool = False
+    skipped_checks: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def minors(self) -> tuple[MinorVersion, ...]:
+        """The new minor versions up to and including the target. Empty for a patch upgrade."""
+        return minors_between(self.running.major_minor, self.target.minor)
+
+    @property
+    def running_label(self) -> str:
+        """The current version for display, without the patch number if that is unknown."""
+        return str(self.running) if self.is_patch_known else format_minor(self.running.major_minor)
+
+    def reaches(self, *minor: int) -> bool:
+        """Return whether the upgrade moves from an earlier minor version to this version or a later one."""
+        return minor in self.minors
+
+    @property
+    def crashes_on_internal_v2_requests(self) -> bool:
+        """Whether the target is etcd 3.7.0 to 3.7.3, which crashes on the internal v2 requests in a 3.5 WAL."""
+        return self.reaches(3, 7) and self.target.is_before(4)
+
+    @property
+    def live(self) -> tuple[Member, ...] | None:
+        return live_members(self.cluster, self.running) if self.cluster is not None else None
+
+    @cached_property
+    def misrecorded(self) -> Sequence[tuple[MemberUpgradeFacts, tuple[MisrecordedMember, ...]]]:
+        """The members whose databases have incorrect membership records, each paired with those records.
+
+        A member that responds is part of the cluster, so it is never reported as removed.
+        """
+        statuses = self.cluster.view.statuses if self.cluster is not None else ()
+        reachable_ids = {status.member_id for _, status in statuses}
+
+        result = []
+        for member in self.members:
+            if member.records is None:
+                continue
+            entries = member.records.misrecorded(self.live)
+            incorrect = tuple(entry for entry in entries if not (entry.is_removed and entry.id in reachable_ids))
+            if incorrect:
+                result.append((member, incorrect))
+        return result
+
+    @cached_property
+    def removed_ids(self) -> frozenset[int]:
+        """The IDs of removed members that remain in a database.
+
+        etcd 3.6 lists these members, but they have no node and cannot be started.
+        """
+        return frozenset(entry.id for _, entries in self.misrecorded for entry in entries if entry.is_removed)
+
+    @property
+    def uninspected(self) -> Iterator[tuple[str, str, str]]:
+        """Yield (member, source, reason) for everything that could not be inspected.
+
+        The member is an empty string for cluster-wide checks.
+        """
+        yield from (("", check, reason) for check, reason in self.skipped_checks.items())
+        for member in self.members:
+            if member.member_id not in self.removed_ids:
+                yield from (
+                    (member.label, source, reason) for source, reason in member.errors_by_source.items() if reason
+                )

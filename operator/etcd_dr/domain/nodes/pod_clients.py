@@ -1,0 +1,151 @@
+"""Client connection settings (URLs, TLS files and credentials) derived from a StatefulSet's pod template.
+
+A member's advertised URL is used only if it contains the pod's name. A shared Service URL or a pod IP address does not
+reliably identify a member, so it is replaced with the pod's DNS name in the headless Service.
+
+If a script starts etcd, literal flags in the script serve as a best guess. A wrong guess only causes a failed
+connection. This module does not match certificates to each other, because that requires the cryptography library.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import NamedTuple
+
+from etcd_dr.domain.members.urls import is_loopback, url_host_port
+from etcd_dr.domain.nodes.statefulset import EtcdCommand, StatefulSet, volume_sources
+
+_CLIENT_PORT = 2379
+_LITERAL_FLAG = re.compile(r"""--([a-z-]+)[= ]["']?([^\s"'`$;-][^\s"'`$;]*)["']?(?=[\s;]|$)""")
+_PROBES = ("readinessProbe", "livenessProbe", "startupProbe")
+_WILDCARD_ADDRESSES = ("0.0.0.0", "::", "")  # noqa: S104 - compared, not bound
+
+
+class ResourceKeyRef(NamedTuple):
+    """A reference to a key in a Secret or ConfigMap. `kind` is `secret` or `configMap`."""
+
+    kind: str
+    name: str
+    key: str
+
+    def display_name(self, namespace: str) -> str:
+        """Return the name that messages show for this key instead of a file path."""
+        return f"{self.kind.lower()}/{namespace}/{self.name}[{self.key}]"
+
+
+def print_key_command(file: str) -> str:
+    """Return a kubectl command that prints the Secret or ConfigMap key that `file` refers to.
+
+    `file` has the format of `ResourceKeyRef.display_name`. Returns an empty string for an ordinary path.
+    """
+    if (match := re.fullmatch(r"(secret|configmap)/(.+)/(.+)\[(.+)\]", file)) is None:
+        return ""
+    kind, namespace, name, key = match.groups()
+    field = "jsonpath={.data." + key.replace(".", r"\.") + "}"
+    command = shlex.join(["kubectl", "-n", namespace, "get", kind, name, "-o", field])
+    return f"{command} | base64 -d" if kind == "secret" else command
+
+
+def mounted_resources(statefulset: StatefulSet) -> list[tuple[str, str]]:
+    """Return the kind and name of each Secret and ConfigMap in the pod's volumes, including sidecar volumes."""
+    volumes = statefulset.template["spec"].get("volumes") or ()
+    return list(dict.fromkeys((kind, name) for volume in volumes for kind, name, _ in volume_sources(volume)))
+
+
+@dataclass(frozen=True, slots=True)
+class PodEtcd:
+    """The etcd configuration of one pod.
+
+    `setting` looks up a value by flag name, regardless of how it is configured.
+    """
+
+    statefulset: StatefulSet
+    pod: str
+    command: EtcdCommand
+    setting: Callable[[str], str | None]
+
+    def get(self, flag: str) -> str:
+        """Return a flag's value, falling back to a literal value in the startup script and then to an empty string."""
+        container = self.statefulset.container
+        script = " ".join([*(container.get("command") or ()), *(container.get("args") or ())])
+        script_flags = dict(_LITERAL_FLAG.findall(script)) if self.command.uncertainty else {}
+        return self.setting(flag) or script_flags.get(flag, "")
+
+    def urls(self, flag: str) -> list[str]:
+        return [url.strip().rstrip("/") for url in self.get(flag).split(",") if url.strip().startswith("http")]
+
+    @property
+    def dns_names(self) -> list[str]:
+        """The pod's DNS names in the headless Service. The first resolves in any namespace and cluster domain."""
+        short = f"{self.pod}.{self.statefulset.spec.get('serviceName') or self.statefulset.name}"
+        namespace = self.statefulset.namespace
+        return [f"{short}.{namespace}.svc", f"{short}.{namespace}.svc.cluster.local", f"{short}.{namespace}", short]
+
+    @property
+    def advertised_url(self) -> str | None:
+        """The advertised client URL that contains the pod's name, or None if there is no such URL."""
+        pod_urls = (
+            url for url in self.urls("advertise-client-urls") if url_host_port(url)[0].partition(".")[0] == self.pod
+        )
+        return next((url for url in pod_urls if "$" not in url and url_host_port(url)[1]), None)
+
+    def pod_for_host(self, host: str) -> str | None:
+        """Return the name of the pod that a hostname refers to, or None if it is outside this StatefulSet.
+
+        The pod does not have to exist.
+        """
+        pod, _, domain = host.partition(".")
+        hostnames = (*self.dns_names, *(url_host_port(url)[0] for url in self.urls("advertise-client-urls")))
+        domains = {name.partition(".")[2] for name in hostnames if name.startswith(f"{self.pod}.")}
+        is_service_domain = domain in domains or f"{self.pod}.{domain}".startswith(f"{self.dns_names[0]}.")
+        return pod if is_service_domain and re.fullmatch(rf"{re.escape(self.statefulset.name)}-\d+", pod) else None
+
+    def url_for_host(self, host: str) -> str:
+        """Return a client URL with the given host and this pod's scheme and port."""
+        listening = sorted(self.urls("listen-client-urls"), key=is_loopback)
+        urls = [url for url in (*listening, *self.urls("advertise-client-urls")) if url_host_port(url)[1]]
+        if urls:
+            return f"{urls[0].partition(':')[0]}://{host}:{url_host_port(urls[0])[1]}"
+        ports = (
+            port["containerPort"]
+            for port in self.statefulset.container.get("ports") or ()
+            if "client" in port.get("name", "")
+        )
+        return f"{'https' if self.get('cert-file') else 'http'}://{host}:{next(ports, _CLIENT_PORT)}"
+
+    def is_unreachable_by_port_forward(self, port: int) -> bool:
+        """Return whether etcd listens on the port only at a specific, non-loopback address.
+
+        Port forwarding connects to localhost, so it cannot reach such a listener.
+        """
+        flags = (f"listen-{kind}-urls" for kind in ("client", "peer", "metrics", "client-http"))
+        urls = [url for flag in flags for url in self.urls(flag) if url_host_port(url)[1] == port]
+        return bool(urls) and not any(is_loopback(url) or url_host_port(url)[0] in _WILDCARD_ADDRESSES for url in urls)
+
+    def keys_at(self, path: str) -> list[ResourceKeyRef]:
+        """Return the Secret and ConfigMap keys that may provide the file at `path` in the etcd container.
+
+        A projected volume can produce several candidates.
+        """
+        return [ResourceKeyRef(*candidate) for candidate in self.statefulset.keys_at(path, self.command.environment)]
+
+    @property
+    def etcdctl_options(self) -> Mapping[str, str]:
+        """The etcdctl options in the container's probes and ETCDCTL_* variables, such as `cacert` and `user`."""
+        probes = (self.statefulset.container.get(name, {}).get("exec", {}).get("command") or () for name in _PROBES)
+        variables = self.command.environment.items()
+        options = {
+            name.removeprefix("ETCDCTL_").lower(): text for name, text in variables if name.startswith("ETCDCTL_")
+        }
+        return dict(_LITERAL_FLAG.findall(" ".join(word for probe in probes for word in probe))) | options
+
+    @property
+    def root_password_key(self) -> ResourceKeyRef | None:
+        """The Secret key that contains the root password in Bitnami's chart, or None if it is not set."""
+        for entry in self.statefulset.container.get("env") or ():
+            if entry["name"] == "ETCD_ROOT_PASSWORD" and (source := entry.get("valueFrom", {}).get("secretKeyRef")):
+                return ResourceKeyRef("secret", source["name"], source["key"])
+        return None

@@ -1,0 +1,576 @@
+"""Build the recovery candidates that create a new cluster from a surviving member or from a snapshot.
+
+Both methods are intended for a permanent loss of quorum, and each candidate explains how its source compares with the
+other. If members have diverged, each version of the data gets an additional rebuild candidate, which the user must
+select explicitly.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.members.observation import ProbeResult
+from etcd_dr.domain.nodes.disk_space import restored_size_bytes
+from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.recovery import talos
+from etcd_dr.domain.recovery.assessment import Assessment, MemberAssessment, MemberVerdict, QuorumStatus
+from etcd_dr.domain.recovery.candidate import (
+    DEFAULT_OPTIONS,
+    NO_PRECONDITIONS,
+    Candidate,
+    NodeEffect,
+    PlanOptions,
+    Preconditions,
+    RecoveryMethod,
+)
+from etcd_dr.domain.recovery.discarded_writes import DiscardedWrites
+from etcd_dr.domain.recovery.estimates import find_disk_space_shortages
+from etcd_dr.domain.recovery.histories import (
+    describe_histories,
+    diverged_members,
+    diverged_rebuild_loss,
+    with_diverged_data,
+)
+from etcd_dr.domain.recovery.later_writes import (
+    LaterWrites,
+    follows_recovery,
+    may_have_been_bootstrapped_since,
+    shares_history,
+    writes_after_restore_point,
+    writes_missing_on,
+)
+from etcd_dr.domain.recovery.losses import (
+    Loss,
+    end_of_log_loss,
+    point_in_time_loss,
+    rebuild_loss,
+    restore_loss,
+    restore_loss_after_data_loss,
+    with_missing_data,
+)
+from etcd_dr.domain.recovery.new_cluster import NewMembers, QuotaUsage, choose_new_members, quota_increase_steps
+from etcd_dr.domain.recovery.source_choice import (
+    LogReadResult,
+    SnapshotChoice,
+    SurvivorChoice,
+    choose_snapshot,
+    choose_survivor,
+    format_restore_point_flags,
+    unreadable_member_notes,
+)
+from etcd_dr.domain.recovery.versions import VersionCompatibility, check_restore_tools, check_version_compatibility
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.restore_rates import RestoreRates
+from etcd_dr.domain.snapshots.revision_bump import revision_of, revisions_per_second
+from etcd_dr.domain.snapshots.selection import AtRevision, AtTime
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import format_count, format_timestamp
+from etcd_dr.hints import ShellCommand, hint
+
+_DISCARDS_RUNNING_CLUSTER = "this method would discard the current data of a cluster that still has quorum"
+_DISCARDS_INCOMPLETE_DATA = (
+    "this method would discard the current data on a majority of the members. That data is incomplete, but it may "
+    "include writes that exist nowhere else"
+)
+_DISCARDS_STOPPED_CLUSTER = (
+    "this method would discard all writes after the restore point. A majority of the members still have their data "
+    "and only need to be started"
+)
+_UNKNOWN_LOSS = Loss(text="unknown, because no data source is available")
+
+
+@dataclass(frozen=True, slots=True)
+class NewClusterCandidates:
+    """The rebuild and restore candidates, with the facts needed to recommend one.
+
+    `diverged_rebuilds` contains a candidate for each diverged version of the data. `has_unreadable_data` is true if a
+    member has data that could not be read and may be newer than every available source.
+    """
+
+    rebuild: Candidate
+    restore: Candidate
+    diverged_rebuilds: tuple[Candidate, ...]
+    is_survivor_newer: bool
+    has_unreadable_data: bool
+
+
+@dataclass(frozen=True, slots=True)
+class RecoverySituation:
+    """The inputs for building recovery candidates.
+
+    `tools` lists the available etcdutl versions, or is None if they were not checked. `quota_usage` is keyed by member
+    ID. `log_result` is the result of reading the change log.
+    """
+
+    assessment: Assessment
+    catalog: ProbeResult[Catalog]
+    options: PlanOptions = DEFAULT_OPTIONS
+    tools: Sequence[EtcdVersion] | None = None
+    quota_usage: Mapping[int, QuotaUsage] = field(default_factory=dict)
+    log_result: LogReadResult | None = None
+
+    @property
+    def snapshots(self) -> tuple[Snapshot, ...]:
+        return self.catalog.value.snapshots if self.catalog.value else ()
+
+    def is_from_rebootstrapped_cluster(self, snapshot: Snapshot) -> bool:
+        """Return whether the snapshot was taken after the cluster was bootstrapped again without its data."""
+        rebootstrap = self.catalog.value.unresolved_reset if self.catalog.value else None
+        return rebootstrap is not None and rebootstrap.lacks_data(snapshot)
+
+    @property
+    def rates(self) -> RestoreRates:
+        return RestoreRates.observed(self.snapshots, platform=self.assessment.platform)
+
+    @property
+    def new_membership(self) -> NewMembers:
+        """The members that a new cluster would have."""
+        return choose_new_members(self.assessment)
+
+    @property
+    def rebuild_compatibility(self) -> VersionCompatibility:
+        """The etcd version compatibility for a rebuild from the cluster's own data."""
+        return check_version_compatibility(self.assessment, self.new_membership, None, allow_other_minor=True)
+
+    def check_preconditions(self, compatibility: VersionCompatibility, *, source_bytes: int) -> Preconditions:
+        """Return the unmet preconditions for creating a new cluster on these nodes."""
+        if self.assessment.server is not None:
+            return compatibility.preconditions  # The distribution's own commands create the cluster.
+        tools = check_restore_tools(self.tools, compatibility, must_bump=not self.options.no_bump)
+        if self.assessment.is_talos:
+            # Report a missing etcdutl first. The other obstacles may ask the user to confirm data loss, which is
+            # pointless if the recovery cannot run.
+            return (
+                tools
+                + talos.check_new_cluster_preconditions(self.assessment, self.new_membership, source_bytes)
+                + compatibility.preconditions
+            )
+        required_bytes = dict.fromkeys(self.new_membership.nodes, restored_size_bytes(source_bytes))
+        disk_space = Preconditions("; ".join(find_disk_space_shortages(self.assessment, required_bytes)))
+        return self.new_membership.preconditions + compatibility.preconditions + tools + disk_space
+
+    def estimate_seconds(self, *, source_seconds: float, plain_bytes: int, keys: int | None = None) -> float | None:
+        """Estimate the recovery's duration, including `source_seconds` for fetching the data.
+
+        Returns None on Talos, for which there are no measurements.
+        """
+        if self.assessment.is_talos:
+            return None
+        rates = self.rates
+        member_count = len(self.new_membership.members)
+        build_seconds = rates.build_seconds(plain_bytes=plain_bytes)
+        upload_seconds = plain_bytes * member_count / rates.place_bytes_per_second
+        shutdown_seconds = rates.fence_seconds + rates.stop_seconds
+        finish_seconds = rates.serve_seconds(keys=keys) + plain_bytes / rates.snapshot_bytes_per_second
+        return (
+            source_seconds
+            + max(build_seconds, rates.fence_seconds)
+            + shutdown_seconds
+            + upload_seconds
+            + finish_seconds
+        )
+
+    @property
+    def effects(self) -> tuple[NodeEffect, ...]:
+        if self.assessment.is_talos:
+            return talos.new_cluster_effects(self.assessment, self.new_membership)
+        empty_nodes = {m.node for m in self.assessment.members if m.is_empty}
+        effects = []
+        for member in self.new_membership.members:
+            stop = f"stop {', '.join(member.writers)} and etcd" if member.writers else "stop etcd"
+            move = "" if member.node in empty_nodes else ", move the old data aside"
+            effects.append(
+                NodeEffect(node=member.node, effect=f"{stop}{move}, then start etcd with the recovered data")
+            )
+        return tuple(effects)
+
+
+def build_new_cluster_candidates(situation: RecoverySituation) -> NewClusterCandidates:
+    """Build the rebuild and restore candidates.
+
+    Raises SnapshotNotFound or SnapshotAmbiguous if the user's selector does not match exactly one snapshot.
+    """
+    assessment = situation.assessment
+    options = situation.options
+    catalog = situation.catalog
+    if catalog.value is None:
+        reason = f"cannot read the store: {catalog.failure.message}" if catalog.failure else "no store is configured"
+        choice = SnapshotChoice(None, preconditions=Preconditions(reason))
+    else:
+        known_ids = assessment.known_cluster_ids
+        choice = choose_snapshot(
+            catalog.value, known_cluster_ids=known_ids, options=options, log_result=situation.log_result
+        )
+
+    if assessment.is_talos:
+        survivors = talos.choose_survivor(assessment, options)
+    else:
+        survivors = choose_survivor(assessment, options)
+    return NewClusterCandidates(
+        rebuild=_rebuild_candidate(situation, survivors, choice),
+        restore=_restore_candidate(situation, choice, survivors),
+        diverged_rebuilds=() if assessment.is_talos else tuple(_diverged_rebuild_candidates(situation)),
+        is_survivor_newer=_is_survivor_newer(survivors.survivor, choice),
+        has_unreadable_data=bool(survivors.unreadable_members),
+    )
+
+
+def _rebuild_candidate(
+    situation: RecoverySituation, choice: SurvivorChoice, snapshot_choice: SnapshotChoice
+) -> Candidate:
+    assessment = situation.assessment
+    survivor = choice.survivor
+    if discard_warning := _discard_warning(assessment):
+        old_cluster_preconditions = Preconditions(assessment.access_problem or discard_warning)
+    else:
+        old_cluster_preconditions = _check_old_cluster(assessment, roll_back=False)
+    if survivor is None:
+        stop_command = get_platform(assessment.platform).stop_etcd
+        stop_instructions = (
+            hint(
+                f"Stop etcd on {member.node}:",
+                ShellCommand(assessment.format_command(stop_command, member)),
+                "Then create the plan again. This member may have newer data than any snapshot, but its data cannot "
+                "be read while etcd is running.",
+            )
+            for member in choice.unreadable_members
+            if member.data is None or not member.data.is_lost_on_exit
+        )
+        return Candidate(
+            way=RecoveryMethod.REBUILD,
+            summary="rebuild the cluster from a surviving member",
+            obstacle=old_cluster_preconditions.obstacle or choice.preconditions.obstacle,
+            loss=_UNKNOWN_LOSS,
+            manual_steps=tuple(stop_instructions) if assessment.quorum is QuorumStatus.LOST_FOR_GOOD else (),
+        )
+    loss = rebuild_loss(assessment, survivor, writes_missing_on(assessment, situation.snapshots, survivor))
+    preconditions = old_cluster_preconditions + choice.preconditions
+    regression = assessment.regression
+    if regression is not None and survivor.name in regression.survivors:
+        preconditions = _confirm_rebuild(situation.options, survivor, because=_DISCARDS_INCOMPLETE_DATA)
+        loss = Loss(
+            text=f"all data that exists only on {', '.join(regression.emptied_members)}. Additional loss: {loss.text}"
+        )
+    return _candidate_from_member(
+        situation,
+        survivor,
+        first=preconditions,
+        reasons=_flatten_nonempty(
+            choice.reasons,
+            unreadable_member_notes(choice),
+            _compare_with_store(assessment, survivor, snapshot_choice),
+            (situation.rebuild_compatibility.note, describe_histories(assessment)),
+            situation.new_membership.exclusion_notes,
+        ),
+        loss=with_diverged_data(loss, assessment),
+    )
+
+
+def _confirm_rebuild(options: PlanOptions, source: MemberAssessment, *, because: str) -> Preconditions:
+    """Require the user to specify both the rebuild method and its source."""
+    if options.method is RecoveryMethod.REBUILD and options.member == source.name:
+        return NO_PRECONDITIONS
+    return Preconditions.require_flags(f"--method rebuild --member {source.name}", because)
+
+
+def _candidate_from_member(
+    situation: RecoverySituation,
+    member: MemberAssessment,
+    *,
+    first: Preconditions,
+    last: Preconditions = NO_PRECONDITIONS,
+    suffix: str = "",
+    reasons: tuple[str, ...],
+    loss: Loss,
+) -> Candidate:
+    size = member.database_bytes or 0
+    preconditions = first + situation.check_preconditions(situation.rebuild_compatibility, source_bytes=size) + last
+    revision = f"revision {member.revision}" if member.revision is not None else "revision not yet known"
+
+    # Manual steps either remove the obstacle or prepare the nodes for the recovery.
+    if preconditions.obstacle or situation.assessment.is_talos:
+        manual_steps = preconditions.manual_steps
+    else:
+        manual_steps = quota_increase_steps(
+            situation.assessment, member, situation.new_membership.nodes, situation.quota_usage
+        )
+
+    return Candidate(
+        **preconditions.candidate_fields(),
+        manual_steps=manual_steps,
+        way=RecoveryMethod.REBUILD,
+        target=member.name,
+        summary=f"rebuild the cluster from the data of {member.name} ({revision}){suffix}",
+        reasons=reasons,
+        loss=loss,
+        expected_seconds=situation.estimate_seconds(
+            source_seconds=size / situation.rates.snapshot_bytes_per_second, plain_bytes=size
+        ),
+        effects=situation.effects,
+    )
+
+
+def _diverged_rebuild_candidates(situation: RecoverySituation) -> Iterator[Candidate]:
+    """Yield a rebuild candidate for each diverged version of the data.
+
+    The source is the member with the highest revision among those that have a configured node.
+    """
+    assessment = situation.assessment
+    conflict = describe_histories(situation.assessment)
+    best: dict[tuple[int | None, bool], MemberAssessment] = {}
+    for member in diverged_members(assessment):
+        current_best = best.get((member.data_cluster_id, member.is_rebootstrapped))
+        if member.node and (current_best is None or (member.revision or 0) > (current_best.revision or 0)):
+            best[member.data_cluster_id, member.is_rebootstrapped] = member
+    for source in best.values():
+        yield _candidate_from_member(
+            situation,
+            source,
+            first=Preconditions(assessment.access_problem),
+            last=_confirm_rebuild(situation.options, source, because=conflict),
+            suffix=", which has diverged from the other members",
+            reasons=(conflict, *source.evidence[-1:]),
+            loss=diverged_rebuild_loss(assessment, source),
+        )
+
+
+def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, survivors: SurvivorChoice) -> Candidate:
+    assessment = situation.assessment
+    options = situation.options
+    snapshot = choice.snapshot
+    is_point_in_time = isinstance(options.selector, AtTime | AtRevision)
+    old_cluster_preconditions = _check_old_cluster(
+        assessment, roll_back=options.roll_back, is_point_in_time=is_point_in_time
+    )
+    if snapshot is None:
+        return Candidate(
+            way=RecoveryMethod.RESTORE,
+            summary="restore the cluster from a verified snapshot",
+            obstacle=old_cluster_preconditions.obstacle or choice.preconditions.obstacle,
+            loss=_UNKNOWN_LOSS,
+        )
+    database = snapshot.manifest.database
+    restore_point = choice.restore_point if choice.restore_point is not None and choice.restore_point.changes else None
+    size_bytes = database.size_bytes + (restore_point.size_bytes if restore_point else 0)
+    compatibility = check_version_compatibility(
+        assessment, situation.new_membership, snapshot, allow_other_minor=options.other_minor
+    )
+    fetch_seconds = situation.rates.fetch_seconds(
+        stored_bytes=snapshot.summary.stored_size_bytes, plain_bytes=size_bytes
+    )
+    preconditions = (
+        old_cluster_preconditions
+        + choice.preconditions
+        + situation.check_preconditions(compatibility, source_bytes=size_bytes)
+    )
+    selector_flags = format_restore_point_flags(options.selector, str(snapshot.id), restore_point)
+    later = writes_after_restore_point(
+        assessment, situation.snapshots, snapshot, revision=choice.revision or revision_of(snapshot)
+    )
+    manual_restore_hint = hint(
+        "Alternatively, restore the nodes manually. To download the snapshot and print the restore commands, run:",
+        ShellCommand(f"etcd-dr snapshot fetch {selector_flags.removeprefix('--snapshot ')} --to etcd.db"),
+    )
+    summary = f"restore the cluster from snapshot {snapshot.id} (revision {database.revision})"
+    if restore_point is not None:
+        changes = f"snapshot {snapshot.id} and {format_count(restore_point.changes, 'later change')}"
+        summary = f"restore the cluster to {format_timestamp(restore_point.at)} (revision {restore_point.revision}) from {changes}"
+
+    manual_steps = preconditions.manual_steps
+    # Do not suggest a manual restore if the old cluster may still have newer data.
+    if situation.new_membership.preconditions.manual_steps and old_cluster_preconditions == NO_PRECONDITIONS:
+        manual_steps = (*manual_steps, manual_restore_hint)
+
+    return Candidate(
+        **preconditions.candidate_fields(),
+        manual_steps=manual_steps,
+        way=RecoveryMethod.RESTORE,
+        target=str(snapshot.id),
+        named=selector_flags,
+        switches=options.enabled_flags,
+        moment=restore_point,
+        given_up=_discarded_changes(choice, later),
+        summary=summary,
+        warnings=choice.warnings,
+        reasons=_flatten_nonempty(
+            choice.warnings,
+            _unmounted_disk_warnings(assessment),
+            choice.reasons,
+            _compare_with_store(assessment, survivors.survivor, choice),
+            unreadable_member_notes(survivors),
+            _wrong_store_warnings(assessment),
+            (compatibility.note, describe_histories(assessment), _object_restore_hint(assessment, choice)),
+            situation.new_membership.exclusion_notes,
+        ),
+        loss=with_diverged_data(_restore_loss(situation, choice, snapshot, later), assessment),
+        expected_seconds=situation.estimate_seconds(
+            source_seconds=fetch_seconds, plain_bytes=size_bytes, keys=database.live_keys
+        ),
+        effects=situation.effects,
+    )
+
+
+def _object_restore_hint(assessment: Assessment, choice: SnapshotChoice) -> str:
+    """Suggest restoring deleted objects instead of rolling back a running cluster, or return an empty string."""
+    discarded = choice.log_result.discarded_writes if choice.log_result is not None else None
+    if discarded is None or not assessment.has_quorum:
+        return ""
+    namespace = next((row.namespace for row in discarded.kinds if row.comes_back and row.namespace), None)
+    if namespace is None:
+        return ""
+    return hint(
+        "you can restore individual namespaces without rolling back the rest of the cluster:",
+        ShellCommand(f"etcd-dr objects restore -n {namespace} --before-deletion"),
+    )
+
+
+def _discarded_changes(choice: SnapshotChoice, later: LaterWrites) -> DiscardedWrites | None:
+    """Return the summary of the discarded writes, with a note if it may be incomplete."""
+    discarded = choice.log_result.discarded_writes if choice.log_result is not None else None
+    if discarded is None or not later.unknown_reason:
+        return discarded
+    note = f"the restore may discard writes that are not listed here, because {later.unknown_reason}"
+    return discarded.model_copy(update={"notes": (*discarded.notes, note)})
+
+
+def _restore_loss(situation: RecoverySituation, choice: SnapshotChoice, snapshot: Snapshot, later: LaterWrites) -> Loss:
+    assessment = situation.assessment
+    regression = situation.assessment.regression
+    if regression is not None and not situation.is_from_rebootstrapped_cluster(snapshot):
+        return restore_loss_after_data_loss(assessment, regression, at=choice.at or snapshot.taken_at)
+    if choice.log_result is None or choice.restore_point is None or choice.restore_point.at == snapshot.taken_at:
+        loss = restore_loss(assessment, snapshot, later, write_rate=revisions_per_second(situation.snapshots))
+    elif situation.options.selector is not None:
+        loss = point_in_time_loss(assessment, later, at=choice.restore_point.at, revision=choice.restore_point.revision)
+    else:
+        loss = end_of_log_loss(
+            assessment, later, at=choice.restore_point.at, segment_interval=choice.log_result.segment_interval
+        )
+    return loss if regression is None else with_missing_data(loss, regression)
+
+
+def _unmounted_disk_warnings(assessment: Assessment) -> Iterator[str]:
+    """Yield a warning that an unmounted disk could explain the empty or missing data directories."""
+    empty = [m.node for m in assessment.members if m.is_empty]
+    if empty and not assessment.is_talos:
+        yield (
+            f"check that the data disk is mounted on {', '.join(empty)}. If it is not, mount the disk instead of "
+            "restoring a snapshot. A restore would lose data"
+        )
+
+
+def _discard_warning(assessment: Assessment, *, is_point_in_time: bool = False) -> str:
+    """Return a warning if a new cluster would discard data that the old cluster can serve, or an empty string."""
+    if assessment.has_quorum:
+        return _DISCARDS_RUNNING_CLUSTER
+    if assessment.is_talos:
+        return ""
+    if assessment.regression:
+        return _DISCARDS_INCOMPLETE_DATA
+    return _DISCARDS_STOPPED_CLUSTER if is_point_in_time and assessment.quorum is QuorumStatus.MAY_RETURN else ""
+
+
+def _check_old_cluster(assessment: Assessment, *, roll_back: bool, is_point_in_time: bool = False) -> Preconditions:
+    """Return the preconditions for replacing a cluster that has quorum, may regain it or is in an unknown state.
+
+    `is_point_in_time` is true if the user specified a time or revision. The user then intends to discard later writes,
+    so `--roll-back` is accepted even if the members were only stopped.
+    """
+    if assessment.access_problem:
+        return Preconditions(assessment.access_problem)
+    if assessment.has_quorum and assessment.is_talos:
+        return Preconditions(
+            "the cluster has quorum. etcd-dr does not wipe the nodes of a running Talos cluster, because a wipe "
+            "cannot be undone"
+        )
+    if discard_warning := _discard_warning(assessment, is_point_in_time=is_point_in_time):
+        return NO_PRECONDITIONS if roll_back else Preconditions.require_flags("--roll-back", discard_warning)
+    match assessment.quorum:
+        case QuorumStatus.LOST_FOR_GOOD:
+            return NO_PRECONDITIONS
+        case QuorumStatus.MAY_RETURN:
+            return Preconditions(
+                "a majority of the members still have their data. Start them to recover without data loss"
+            )
+        case _:
+            reason = f"it is unknown whether quorum is permanently lost; {assessment.reason}"
+            unknown_voters = [m for m in assessment.voters if m.verdict is MemberVerdict.UNKNOWN]
+            if not unknown_voters:
+                return Preconditions(reason)
+            return Preconditions(
+                required_flags=tuple(f"--lost {member.name}" for member in unknown_voters), flag_reasons=(reason,)
+            )
+
+
+def _is_survivor_newer(survivor: MemberAssessment | None, snapshot_choice: SnapshotChoice) -> bool:
+    """Return whether the survivor's data is at least as recent as the restore point in the store.
+
+    Talos does not report member revisions. In that case, the survivor is assumed to be newer unless it is down and its
+    last write predates the restore point. The recovery reads the actual revision before it wipes any node.
+    """
+    if survivor is None or snapshot_choice.revision is None or snapshot_choice.at is None:
+        return survivor is not None
+    if survivor.revision is not None:
+        return survivor.revision >= snapshot_choice.revision
+    written_at = survivor.written_at
+    return survivor.verdict.is_reachable or written_at is None or written_at >= snapshot_choice.at
+
+
+def _compare_with_store(
+    assessment: Assessment, survivor: MemberAssessment | None, choice: SnapshotChoice
+) -> tuple[str, ...]:
+    stored_revision = choice.revision
+    snapshot = choice.snapshot
+    if survivor is None or survivor.revision is None or stored_revision is None or snapshot is None:
+        return ()
+    if follows_recovery(assessment, survivor, snapshot):
+        return (
+            (f"the data on {survivor.name} is newer than {choice.description}, which predates an earlier recovery"),
+        )
+    ahead = assessment.revisions_between(*sorted((survivor.revision, stored_revision)))
+    if ahead is None:
+        return (
+            (
+                f"cannot compare {choice.description} with the data on {survivor.name}. The member's data does not "
+                "include the revision bump from an earlier recovery"
+            ),
+        )
+    has_lost_data = assessment.regression is not None and survivor.name not in assessment.regression.survivors
+    if has_lost_data or not shares_history(assessment, survivor, snapshot):
+        return (
+            (
+                f"the data on {survivor.name} has diverged from {choice.description}, so their revisions cannot be compared"
+            ),
+        )
+    if may_have_been_bootstrapped_since(assessment, snapshot):
+        return (
+            f"{survivor.name} is at revision {survivor.revision}, and {choice.description} is at revision {stored_revision}",
+        )
+    if survivor.revision == stored_revision:
+        return (f"{survivor.name} and {choice.description} are at the same revision",)
+    if survivor.revision > stored_revision:
+        return (f"{survivor.name} is {format_count(ahead, 'revision')} ahead of {choice.description}",)
+    return (
+        f"{choice.description} is {format_count(ahead, 'revision')} ahead of {survivor.name}, the most up-to-date surviving member",
+    )
+
+
+def _wrong_store_warnings(assessment: Assessment) -> tuple[str, ...]:
+    """Warn that the store may belong to a different cluster if only foreign data remains on the members."""
+    if any(member.can_be_source for member in assessment.members):
+        return ()
+    return tuple(
+        hint(
+            m.evidence[-1],
+            "The store does not match the data on the members and may belong to a different cluster. Check the "
+            "store location and the cluster name in the configuration. If both are correct, specify --method "
+            "restore to restore from the store.",
+        )
+        for m in assessment.foreign_members
+    )
+
+
+def _flatten_nonempty(*groups: Iterable[str]) -> tuple[str, ...]:
+    return tuple(sentence for group in groups for sentence in group if sentence)

@@ -1,0 +1,402 @@
+"""Detect data that a cluster has lost, and explain how to recover it.
+
+Revision regressions:
+
+- Wiped members that start with their usual flags bootstrap an empty cluster with the old IDs. Neither quorum nor a
+  majority with data therefore rules out data loss. Only a comparison with previously observed revisions does.
+- A snapshot contains only committed writes. If a majority has a lower revision than a snapshot with the same cluster
+  ID, those members did not take part in the writes.
+- A member whose database has never been written to has certainly lost its data (`domain/recovery/member_verdicts.py`).
+  Any other data may have been restored intentionally, so the user decides.
+
+Hidden data, which is in a renamed directory or only in the WAL:
+
+- A manually moved directory may be the member's latest data or an old copy. With an old copy, the member would vote
+  without writes that it has acknowledged. etcd-dr explains both possibilities and changes nothing.
+- Data that a recovery moved aside matters only if the cluster has not run since. Otherwise, newer data exists.
+- etcd rebuilds a missing database from the WAL at startup, but only before its first Raft snapshot (`--snapshot-count`
+  entries). After that, it exits with "failed to recover v3 backend from snapshot" and changes nothing
+  (server/etcdserver/storage/backend.go, RecoverSnapshotBackend). Starting etcd is therefore a safe test.
+- Hidden data is ignored if the cluster has quorum or can regain it, because the other members have all data. The
+  exception is a cluster that has never been written to, since etcd bootstraps again on an empty directory.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Collection, Iterator, Sequence
+from datetime import UTC, datetime
+
+from etcd_dr.domain.changes.change_log import ChangeLog, RestorePoint
+from etcd_dr.domain.cluster import format_etcd_id, quorum_size
+from etcd_dr.domain.external_backups.ledger import group_backups_by_cluster
+from etcd_dr.domain.health.faults import has_only_wal
+from etcd_dr.domain.members.cluster_view import ClusterView
+from etcd_dr.domain.members.quorum import evaluate_quorum
+from etcd_dr.domain.nodes.etcd import DataState
+from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.recovery.assessment import (
+    Assessment,
+    AssessmentInput,
+    MemberAssessment,
+    MemberVerdict,
+    NodeInspection,
+    QuorumStatus,
+    RevisionRegression,
+)
+from etcd_dr.domain.recovery.problems import combine_problems
+from etcd_dr.domain.snapshots.cluster_reset import INITIAL_REVISION, is_from_reset_cluster
+from etcd_dr.domain.snapshots.revision_bump import highest_logged, revision_of, written_range
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.timestamps import format_rfc3339
+from etcd_dr.hints import ShellCommand, hint
+
+# Does not match the suffix "-abandoned", which marks new data from an aborted recovery rather than old data.
+_ASIDE_SUFFIX_PATTERN = re.compile(r"\.etcd-dr-((\d{8}T\d{6}Z)-\w+)$")
+
+
+def find_revision_regression(evidence: AssessmentInput, assessment: Assessment) -> RevisionRegression | None:
+    """Return evidence that the cluster is missing data that it had before, or None if there is no evidence.
+
+    The check applies only to a cluster that has quorum or would regain it after its members are started.
+    """
+    if assessment.cluster_id is None or assessment.quorum not in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN):
+        return None
+    has_quorum = assessment.has_quorum
+    available = (
+        assessment.reachable_members if has_quorum else [m for m in assessment.voters if m.verdict.may_vote_again]
+    )
+    revisions = {m.name: m.revision for m in available if m.revision is not None}
+    needed = quorum_size(len(assessment.voters))
+    if not revisions or (not has_quorum and len(revisions) < needed):
+        return None
+
+    cluster_revision = max(revisions.values())
+    cluster_snapshots = snapshots_for_cluster(evidence.snapshots, assessment.known_cluster_ids)
+    same_id_snapshots = snapshots_for_cluster(cluster_snapshots, [assessment.cluster_id])
+    ahead = [s for s in same_id_snapshots if revision_of(s) > cluster_revision]
+    newest_member = next(m for m in available if m.revision == cluster_revision)
+    last_good = _last_snapshot_before_rebootstrap(evidence, newest_member, assessment.cluster_id)
+    if last_good or ahead:
+        missing = last_good or max(ahead, key=revision_of)
+        best = last_good or max(cluster_snapshots, key=revision_of)
+        log_point = highest_restore_point(
+            evidence.log.value, snapshots=evidence.snapshots, bases=(best,), now=evidence.at
+        )
+        flags = f"--at {format_rfc3339(log_point.at)}" if log_point is not None else f"--snapshot {best.id}"
+        return _regression_from_store(
+            newest_member, f"snapshot {missing.id}", revision_of(missing), flags, assessment=assessment
+        )
+    log_point = highest_restore_point(
+        evidence.log.value, snapshots=evidence.snapshots, bases=same_id_snapshots, now=evidence.at
+    )
+    # This check requires quorum, because a stopped member may have its latest changes only in its WAL.
+    if has_quorum and log_point is not None and (revision := log_point.revision or 0) > cluster_revision:
+        stored = f"the change log up to {format_rfc3339(log_point.at)}"
+        flags = f"--at {format_rfc3339(log_point.at)}"
+        return _regression_from_store(newest_member, stored, revision, flags, assessment=assessment)
+    lagging = [m for m in available if m.revision is not None and 2 * m.revision < cluster_revision]
+    # Normal replication lag never reaches half of all revisions. If one member applied an entry, a majority must have
+    # logged it.
+    if not has_quorum and len(lagging) > len(assessment.voters) - needed:
+        survivors = [m for m in available if m.revision is not None and m not in lagging]
+        return _regression_from_members(newest_member, lagging, survivors)
+    return None
+
+
+def _last_snapshot_before_rebootstrap(
+    evidence: AssessmentInput, newest_member: MemberAssessment, cluster_id: int
+) -> Snapshot | None:
+    """Return the last verified snapshot from before the cluster was bootstrapped again empty.
+
+    Return None if there is no evidence of such a bootstrap.
+    """
+    catalog = evidence.catalog.value
+    last_verified = catalog.newest_verified if catalog is not None else None
+    if catalog is None or last_verified is None or group_backups_by_cluster(catalog):
+        return None
+    revision = newest_member.revision or 0
+    entries = newest_member.applied_index
+    rebootstrap = catalog.unresolved_reset
+    return (
+        last_verified
+        if is_from_reset_cluster(last_verified, rebootstrap, cluster_id=cluster_id, revision=revision, entries=entries)
+        else None
+    )
+
+
+def _regression_from_store(
+    newest_member: MemberAssessment, stored: str, revision: int, flags: str, *, assessment: Assessment
+) -> RevisionRegression:
+    """Return the regression of a cluster that lacks the data in `stored`. `flags` select the newest restore point."""
+    advice = (
+        "Compare the members' revisions to check whether any member still has the missing data. If a member has "
+        "the data, stop etcd on all other members, move their data directories aside, and create a new plan. "
+        "If no member has the data, restore it from the store."
+    )
+    if get_platform(assessment.platform).recreates_members:
+        advice = (
+            "If a Released volume still has the data, use --method reserve to reserve that volume for its original "
+            "PVC. If a member still has the data, use --method rebuild to rebuild the cluster from that member."
+        )
+    return RevisionRegression(
+        f"the cluster (revision {newest_member.revision}) is missing the data in {stored} (revision {revision})",
+        loss_description=f"the cluster is already missing the data in {stored} (revision {revision}), and this method does not "
+        "restore it",
+        new_revisions=_written_since_start(newest_member),
+        advice=hint("The cluster was bootstrapped again with empty data, or restored outside etcd-dr.", advice),
+        command=f"etcd-dr recover plan --roll-back {flags}",
+    )
+
+
+def _regression_from_members(
+    newest_member: MemberAssessment, lagging: Sequence[MemberAssessment], survivors: Sequence[MemberAssessment]
+) -> RevisionRegression:
+    revisions = ", ".join(f"{member.name}: {member.revision}" for member in lagging)
+    return RevisionRegression(
+        f"a majority of the members ({revisions}) are missing data that {newest_member.name} has (revision "
+        f"{newest_member.revision})",
+        loss_description=f"all data that exists only on {newest_member.name} (revision {newest_member.revision})",
+        new_revisions=max(map(_written_since_start, lagging)),
+        advice=hint(
+            "Those members were bootstrapped again with empty data, or restored outside etcd-dr.",
+            f"If you start them, the cluster continues without the data on {newest_member.name}.",
+            f"To keep the data on {newest_member.name}, use --method rebuild --member {newest_member.name}.",
+        ),
+        survivors=tuple(member.name for member in survivors),
+        emptied_members=tuple(member.name for member in lagging),
+    )
+
+
+def _written_since_start(member: MemberAssessment) -> int:
+    """Return the maximum number of revisions that the member's cluster wrote since its bootstrap or restore."""
+    written = written_range(member.revision or INITIAL_REVISION, entries=member.applied_index)
+    return written.up_to - max(INITIAL_REVISION, written.after)
+
+
+def find_history_conflict(evidence: AssessmentInput, assessment: Assessment) -> str:
+    """Return the reason why revisions cannot identify the newest source for a new cluster, or an empty string."""
+    cluster_snapshots = snapshots_for_cluster(evidence.snapshots, assessment.known_cluster_ids)
+    if assessment.quorum is not QuorumStatus.LOST_FOR_GOOD or not cluster_snapshots:
+        return ""
+    log = evidence.log.value
+    highest_point = highest_restore_point(log, snapshots=evidence.snapshots, bases=cluster_snapshots, now=evidence.at)
+    stored_revision = max(
+        [*map(revision_of, cluster_snapshots), *([highest_point.revision or 0] if highest_point else [])]
+    )
+    sources = [m for m in assessment.members if m.can_be_source and m.revision is not None]
+    rebootstrap = evidence.catalog.value.unresolved_reset if evidence.catalog.value is not None else None
+    if rebootstrap is not None and sources:
+        return hint(
+            rebootstrap.description,
+            "etcd-dr cannot determine which source has the newest data. It is unknown whether the data on "
+            f"{sources[0].name} (revision {sources[0].revision}) predates the data loss.",
+        )
+
+    for member in sources:
+        is_bumped = assessment.revisions_between(member.revision, stored_revision) is None
+        if (
+            (member.revision or 0) < stored_revision
+            and not is_bumped
+            and (conflict := _describe_history_conflict(member, cluster_snapshots[-1], stored_revision))
+        ):
+            return conflict
+    latest = log.without_mismatches(evidence.snapshots).latest(cluster_snapshots) if log is not None else None
+    if highest_point is None or latest is None or latest.at <= highest_point.at:
+        return ""
+    current_revision = max([latest.revision or 0, *(m.revision or 0 for m in sources)])
+    if (highest_point.revision or 0) <= current_revision:
+        return ""
+    return hint(
+        "a snapshot was restored outside etcd-dr, so the change log has writes that the cluster no longer has",
+        f"Before that restore, the cluster had reached revision {highest_point.revision} "
+        f"(at {format_rfc3339(highest_point.at)}). The restore rolled the cluster back, and it is now at "
+        f"revision {current_revision}.",
+        "To undo the restore that was done outside etcd-dr, run:",
+        ShellCommand(f"etcd-dr recover plan --at {format_rfc3339(highest_point.at)}"),
+    )
+
+
+def _describe_history_conflict(member: MemberAssessment, snapshot: Snapshot, stored_revision: int) -> str:
+    """Describe the conflict if a member and a snapshot cannot share a history, or return an empty string.
+
+    Each revision uses one Raft log entry, and a restore starts a new log. Within one history, the revision therefore
+    never decreases and never grows faster than the applied index.
+    """
+    entries = member.applied_index
+    database = snapshot.manifest.database
+    if entries is None or database.consistent_index is None:
+        return ""
+    index_delta = entries - database.consistent_index
+    revision_delta = (member.revision or 0) - database.revision
+    if index_delta < 0:
+        index_delta = -index_delta
+        revision_delta = -revision_delta
+    if 0 <= revision_delta <= index_delta:
+        return ""
+    written_at = member.written_at
+    last_write = f", last write at {format_rfc3339(written_at)}" if written_at is not None else ""
+    return hint(
+        f"cannot determine whether {member.name} or the store has the newer data",
+        "The revisions cannot be compared, because a snapshot was restored outside etcd-dr.",
+        f"Member {member.name} is at revision {member.revision} (applied index {entries}{last_write}).",
+        f"Snapshot {snapshot.id} is at revision {database.revision} (applied index {database.consistent_index}). The "
+        f"highest revision in the store is {stored_revision}.",
+    )
+
+
+def find_moved_data_regression(assessment: Assessment) -> RevisionRegression | None:
+    """Return a regression if the cluster has never been written to and a user moved member data away, else None."""
+    if assessment.quorum not in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN):
+        return None
+    revisions = [m.revision for m in assessment.members if m.verdict.may_vote_again and m.revision is not None]
+    moved = [(m, m.data) for m in assessment.members if m.data is not None and m.data.moved_manually]
+    if not moved or max(revisions, default=INITIAL_REVISION + 1) > INITIAL_REVISION:
+        return None
+    move_hints = [_move_back_hint(member.node, data) for member, data in moved]
+    return RevisionRegression(
+        "the cluster has no keys, and someone moved member data out of the data directory without using etcd-dr",
+        advice=hint(
+            "The cluster may have been bootstrapped again without that data.",
+            "To recover the data, stop etcd on all nodes and move the data back.",
+            *move_hints,
+            "Then run the assessment again.",
+        ),
+        loss_description=f"all data in {', '.join(path for _, data in moved for path in data.moved_manually)}",
+        new_revisions=0,
+    )
+
+
+def describe_hidden_data(assessment: Assessment) -> str:
+    """Return instructions for recovering hidden data before a new cluster is created, or an empty string."""
+    is_needed = assessment.quorum in (QuorumStatus.LOST_FOR_GOOD, QuorumStatus.CANNOT_TELL)
+    return combine_problems(_hidden_data_problems(assessment)) if is_needed else ""
+
+
+def _hidden_data_problems(assessment: Assessment) -> Iterator[str]:
+    wiped = [(m, m.data) for m in assessment.members if m.verdict is MemberVerdict.WIPED and m.data is not None]
+    if move_hints := [_move_back_hint(m.node, data) for m, data in wiped if data.moved_manually]:
+        yield (
+            hint(
+                "member data was moved out of the data directory",
+                "Find out whether the data was moved before or after the cluster went down. If it was moved "
+                "afterward, it is the member's latest data. In that case, stop etcd on the affected nodes and move "
+                "the data back.",
+                *move_hints,
+                "Then run the assessment again.",
+                "If the moved data is an old copy, continue without it by running one of these commands:",
+                ShellCommand("etcd-dr recover plan --method restore"),
+                ShellCommand("etcd-dr recover plan --method rebuild"),
+            )
+        )
+    aside = [match for _, data in wiped for path in data.set_aside if (match := _ASIDE_SUFFIX_PATTERN.search(path))]
+    if last := max(aside, key=lambda match: match[2], default=None):
+        moved_at = datetime.strptime(last[2], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC)
+        if assessment.last_alive_at is None or assessment.last_alive_at <= moved_at:
+            yield (
+                hint(
+                    f"recovery {last[1]} moved member data aside and was probably interrupted. The cluster does not "
+                    "appear to have run since that recovery",
+                    "To continue that recovery, run:",
+                    ShellCommand(f"etcd-dr recover resume {last[1]}"),
+                    "To move the old data back instead, run:",
+                    ShellCommand(f"etcd-dr recover abort {last[1]}"),
+                )
+            )
+    if wal_only := [m for m in assessment.members if m.verdict is MemberVerdict.DOWN and has_only_wal(m.data)]:
+        yield (
+            hint(
+                f"the database is missing on {', '.join(m.name for m in wal_only)}, but the WAL may still "
+                "contain all data",
+                f"Start etcd on {', '.join(m.node for m in wal_only)}. At startup, etcd tries to recreate the database "
+                "from the WAL. Then run the assessment again.",
+            )
+        )
+
+
+def _move_back_hint(node: str, data: DataState) -> str:
+    """Return a hint for moving the data back. Any files that etcd has created since then are renamed, not deleted."""
+    moved = data.moved_manually
+    member_directory = f"{data.directory}/member"
+    if len(moved) > 1:
+        return (
+            f"Node {node} has several moved data directories: {', '.join(moved)}. Identify the directory that this "
+            f"member last used, and move it to {member_directory}."
+        )
+    move_aside = (
+        ""
+        if data.is_empty
+        else f"mv -- {shlex.quote(member_directory)} {shlex.quote(f'{member_directory}.begun-anew')} && "
+    )
+    mkdir = "" if data.exists else f"mkdir -m 700 -- {shlex.quote(data.directory)} && "
+    return hint(
+        f"On {node}, run:",
+        ShellCommand(f"{mkdir}{move_aside}mv -- {shlex.quote(moved[0])} {shlex.quote(member_directory)}"),
+    )
+
+
+def highest_recorded_revision(evidence: AssessmentInput, cluster_ids: Collection[int]) -> int:
+    """Return the cluster's highest revision on any member, data directory or snapshot, or 0 if none is known."""
+    directories = [
+        inspection.data
+        for inspection in evidence.inspections
+        if inspection.data is not None and inspection.data.cluster_id in cluster_ids
+    ]
+    statuses = [
+        endpoint.latest_status for endpoint in evidence.observation.endpoints if endpoint.latest_status is not None
+    ]
+    revisions = [directory.peek.revision for directory in directories if directory.peek is not None]
+    revisions += [status.revision for status in statuses if status.cluster_id in cluster_ids]
+    return max([*revisions, *map(revision_of, snapshots_for_cluster(evidence.snapshots, cluster_ids))], default=0)
+
+
+def is_store_ahead(view: ClusterView, snapshots: Sequence[Snapshot], log: ChangeLog | None, *, now: datetime) -> bool:
+    """Return whether the store has a higher revision than the running cluster reported.
+
+    This can also happen if a backup was stored after the cluster was queried. If no data was lost, a second query shows
+    that the cluster has caught up.
+    """
+    cluster_revision = max((status.revision for _, status in view.statuses), default=0)
+    if view.cluster_id is None or not cluster_revision or not evaluate_quorum(view).verdict.has_quorum:
+        return False
+    cluster_snapshots = snapshots_for_cluster(snapshots, [view.cluster_id])
+    log_point = highest_restore_point(log, snapshots=snapshots, bases=cluster_snapshots, now=now)
+    return any(revision_of(snapshot) > cluster_revision for snapshot in cluster_snapshots) or (
+        log_point is not None and (log_point.revision or 0) > cluster_revision
+    )
+
+
+def is_unresponsive_member_ahead(view: ClusterView, inspections: Sequence[NodeInspection]) -> bool:
+    """Return whether a running but unresponsive member has a higher revision than all responding members."""
+    reported_revisions = {status.member_id: status.revision for _, status in view.statuses}
+    running = (
+        state.data
+        for inspection in inspections
+        if (state := inspection.node_state.value) and state.is_running is not False
+    )
+    unresponsive_revisions = [
+        data.peek.revision for data in running if data and data.peek and data.member_id not in reported_revisions
+    ]
+    return bool(reported_revisions) and max(unresponsive_revisions, default=0) > max(reported_revisions.values())
+
+
+def snapshots_for_cluster(snapshots: Sequence[Snapshot], cluster_ids: Collection[int]) -> list[Snapshot]:
+    """Return the snapshots that have one of the given cluster IDs, excluding imported snapshots."""
+    hex_ids = {format_etcd_id(cluster_id) for cluster_id in cluster_ids}
+    return [s for s in snapshots if s.summary.source_kind != "import" and s.summary.cluster_id in hex_ids]
+
+
+def highest_restore_point(
+    log: ChangeLog | None, *, snapshots: Sequence[Snapshot], bases: Sequence[Snapshot], now: datetime
+) -> RestorePoint | None:
+    """Return the restore point with the highest revision that can be built on one of `bases`, or None.
+
+    `snapshots` must contain all known snapshots. Parts of the change log that contradict a snapshot are ignored.
+    """
+    if log is None:
+        return None
+    consistent_log = log.without_mismatches(snapshots)
+    revisions = [span.last for span in consistent_log.spans if span.bases(bases)]
+    highest = highest_logged(revisions, snapshots=snapshots, until=now)
+    return consistent_log.at_revision(highest, bases) if highest is not None else None

@@ -1,0 +1,357 @@
+"""The catalog of a cluster's snapshots, and the records that track their removal.
+
+etcd-dr writes `removed/<snapshot id>.json` before it deletes any object of a snapshot. That record preserves the times
+and verification results that reports need.
+
+Each signed manifest refers to the signed snapshots before it, and `newest.json` lists the snapshots that no manifest
+refers to yet. A referenced snapshot has vanished if it is missing and has no signed removal record. The cause can be a
+manual deletion, a lifecycle rule, an etcd-dr instance without a signing key, or an attacker.
+
+Anyone with write access can also roll back `newest.json`. Only a process that has already seen the newer snapshots can
+then detect their deletion.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections.abc import Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from functools import cached_property
+from itertools import accumulate
+from operator import attrgetter
+from typing import Literal
+
+from pydantic import AwareDatetime
+
+from etcd_dr.domain.clock_skew import MAX_SYNCED_CLOCK_SKEW, is_in_future
+from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.records import StoredRecord
+from etcd_dr.domain.signatures import SignatureCheck, SignatureStatus
+from etcd_dr.domain.snapshots.cautions import Caution, find_cautions
+from etcd_dr.domain.snapshots.cluster_reset import ClusterReset, find_unresolved_reset
+from etcd_dr.domain.snapshots.hidden import HiddenCheckFailure, HiddenSnapshot
+from etcd_dr.domain.snapshots.manifest import (
+    EarlierSnapshot,
+    LatePeriod,
+    TopologyMember,
+    have_no_member_in_common,
+)
+from etcd_dr.domain.snapshots.pin import Pin
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import (
+    Verification,
+    VerificationLevel,
+    VerificationResult,
+)
+
+TIME_LABEL = "import.taken_at"
+"""The label that records the source of an imported snapshot's timestamp."""
+_UNRELIABLE_TIME_SOURCES = ("file", "present")
+
+
+class Attestation(StoredRecord):
+    """A signed statement that a user checked an unsigned snapshot and marked its content as trusted. The statement
+    applies to the content at the time of signing. It does not cover the earlier snapshots listed in the manifest's
+    `previous` field."""
+
+    version: Literal[1] = 1
+    at: AwareDatetime
+    by: str
+    objects: Mapping[str, Digest]
+    """The SHA-256 of the stored manifest and of each verification result, by name relative to the snapshot's folder."""
+
+
+class ClusterMarker(StoredRecord):
+    """Identifies the etcd cluster that owns a prefix in the store. If a recovery creates a new cluster ID, the ID is
+    added to `etcd_cluster_ids`."""
+
+    version: Literal[1] = 1
+    cluster: str
+    etcd_cluster_ids: tuple[str, ...]
+    created_at: AwareDatetime
+    created_by: str
+
+
+def find_misdated(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> Mapping[str, Snapshot]:
+    """Map the ID of each misdated snapshot to the oldest snapshot that contradicts its date.
+
+    A date is unreliable if it is after `now`, or if it comes from the modification time of an imported file, which may
+    be a copy. Such a snapshot is misdated if a reliably dated, earlier snapshot has a higher revision.
+    """
+    ordered = sorted(snapshots, key=attrgetter("order"))
+    unreliable = [snapshot for snapshot in ordered if _has_unreliable_date(snapshot, now)]
+    if not unreliable:
+        return {}
+    reliable = [snapshot for snapshot in ordered if not _has_unreliable_date(snapshot, now)]
+    highest = list(accumulate((snapshot.summary.revision for snapshot in reliable), max))
+    conflicts = {}
+    for snapshot in unreliable:
+        index = bisect_right(highest, snapshot.summary.revision)
+        if index < len(reliable) and reliable[index].order < snapshot.order:
+            conflicts[snapshot.summary.id] = reliable[index]
+    return conflicts
+
+
+def _has_unreliable_date(snapshot: Snapshot, now: datetime | None) -> bool:
+    is_future = now is not None and is_in_future(snapshot.summary.taken_at, now=now)
+    return is_future or snapshot.summary.labels.get(TIME_LABEL) in _UNRELIABLE_TIME_SOURCES
+
+
+def oldest_first(snapshots: Iterable[Snapshot], *, now: datetime | None = None) -> tuple[Snapshot, ...]:
+    """Sort snapshots by time. A misdated snapshot is placed before the snapshot that contradicts its date."""
+    listed = tuple(snapshots)
+    conflicts = find_misdated(listed, now=now)
+    if not conflicts:
+        return tuple(sorted(listed, key=attrgetter("order")))
+
+    def sort_key(snapshot: Snapshot) -> tuple[tuple[datetime, datetime, str], bool, tuple[datetime, datetime, str]]:
+        other = conflicts.get(snapshot.summary.id)
+        return (other or snapshot).order, other is None, snapshot.order
+
+    return tuple(sorted(listed, key=sort_key))
+
+
+def expired_external_backups(snapshots: Sequence[Snapshot]) -> tuple[Snapshot, ...]:
+    """Return the external backups that their backup tool has rotated out. `snapshots` are ordered oldest first.
+
+    A missing backup counts as expired only if a newer one exists and it is not pinned. Any other loss must be reported.
+    """
+    external = [snapshot for snapshot in snapshots if snapshot.summary.external_file is not None]
+    last = max((index for index, snapshot in enumerate(external) if not snapshot.is_data_missing), default=0)
+    return tuple(snapshot for snapshot in external[:last] if snapshot.is_data_missing and not snapshot.is_pinned)
+
+
+class NewestSnapshots(StoredRecord):
+    """Lists the signed snapshots that no manifest refers to yet. The list has one entry, unless several snapshots were
+    committed at the same time. etcd-dr rereads this record immediately before updating it, to preserve any entry that
+    another process has added."""
+
+    version: Literal[1] = 1
+    cluster: str
+    snapshots: tuple[EarlierSnapshot, ...]
+
+    def followed_by(self, newest: EarlierSnapshot, referenced: tuple[EarlierSnapshot, ...]) -> NewestSnapshots:
+        """Return a copy that adds `newest` and drops the snapshots that its manifest refers to."""
+        known = {newest.id, *(snapshot.id for snapshot in referenced)}
+        return self.replace(snapshots=(*(snapshot for snapshot in self.snapshots if snapshot.id not in known), newest))
+
+
+class PastVerification(StoredRecord):
+    """The summary of a verification result that is kept after the snapshot is deleted."""
+
+    level: VerificationLevel
+    result: VerificationResult
+    at: AwareDatetime
+    rto_seconds: float | None = None
+    """The recovery time, if a drill measured it."""
+
+
+class RemovedSnapshot(StoredRecord):
+    """The record of a deleted snapshot, stored as `removed/<snapshot id>.json`. The `reason` field indicates whether
+    the snapshot was deleted by the retention policy or at a user's request. If the manifest was missing or unreadable,
+    only the ID is known, and `revision` and `database_bytes` are 0."""
+
+    version: Literal[1] = 1
+    id: str
+    cluster: str
+    taken_at: AwareDatetime
+    finished_at: AwareDatetime
+    removed_at: AwareDatetime
+    removed_by: str
+    reason: str
+    revision: int
+    database_bytes: int
+    was_vouched_for: bool = True
+    """False if trusted signers were configured and the snapshot had no trusted signature. In that case, it did not
+    count as verified."""
+    proofs: tuple[PastVerification, ...] = ()
+    recorded_after: int | None = None
+    """The revision from which a verified change log led to this snapshot. None if there was no such change log, or if
+    this is unknown."""
+    late: tuple[LatePeriod, ...] = ()
+    """The same as `changes.late` in a manifest."""
+
+
+@dataclass(frozen=True, slots=True)
+class CheckedRemoval:
+    """A removal record with the result of its signature check."""
+
+    removed: RemovedSnapshot
+    signature: SignatureCheck
+
+
+@dataclass(frozen=True, slots=True)
+class VanishedSnapshot:
+    """A snapshot that is missing from the store and has no signed removal record.
+
+    `named_by` describes what still refers to it: a later snapshot, `newest.json` or a running process.
+    """
+
+    snapshot_id: str
+    named_by: str
+
+
+@dataclass(frozen=True, slots=True)
+class UnreadableEntry:
+    """A snapshot folder whose manifest cannot be parsed. It is always reported and never deleted automatically."""
+
+    name: str
+    code: str
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class UncommittedEntry:
+    """A snapshot folder without a manifest, which belongs to a running or interrupted upload."""
+
+    name: str
+    newest_object_at: datetime
+    object_count: int
+    size_bytes: int
+
+    def is_stale(self, *, now: datetime, grace: timedelta) -> bool:
+        return now - self.newest_object_at > grace
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveredSnapshot:
+    """The snapshot from which a cluster was successfully recovered, and the time of the recovery."""
+
+    snapshot_id: str
+    at: datetime
+
+
+@dataclass(frozen=True)
+class Catalog:
+    """The snapshots of one cluster, oldest first, and the other entries found in its part of the store.
+
+    If trusted signers are configured, snapshots without a trusted signature are listed separately in `unsigned`, so
+    that they are never used by accident. The class has no `slots`, because it caches derived values.
+    """
+
+    cluster: str
+    snapshots: tuple[Snapshot, ...]
+    unreadable: tuple[UnreadableEntry, ...] = ()
+    uncommitted: tuple[UncommittedEntry, ...] = ()
+    unsigned: tuple[Snapshot, ...] = ()
+    vanished: tuple[VanishedSnapshot, ...] = ()
+    """Snapshots that are missing without a removal record. They are detected only if trusted signers are configured."""
+    recovered: RecoveredSnapshot | None = None
+    """The snapshot used by the last successful recovery, or None if there is none or it was not looked up."""
+    hidden: tuple[HiddenSnapshot, ...] = ()
+    """Snapshots that delete markers hide, oldest first."""
+    hidden_check_failure: HiddenCheckFailure | None = None
+    """Set if it is unknown whether snapshots are hidden."""
+
+    @cached_property
+    def all_snapshots(self) -> tuple[Snapshot, ...]:
+        """Both trusted and unsigned snapshots, for listing, pinning and deletion."""
+        return oldest_first((*self.snapshots, *self.unsigned)) if self.unsigned else self.snapshots
+
+    @property
+    def has_unchecked_signatures(self) -> bool:
+        """Whether snapshots are signed although no trusted signers are configured, which suggests a missing setting."""
+        return any(
+            snapshot.summary.previous and snapshot.signature.status is SignatureStatus.NOT_CHECKED
+            for snapshot in self.snapshots
+        )
+
+    @cached_property
+    def lost_ids(self) -> frozenset[str]:
+        """The IDs of the vanished snapshots that do not even have an unsigned or unreadable manifest."""
+        present_ids = {entry.summary.id for entry in self.all_snapshots} | {entry.name for entry in self.unreadable}
+        return frozenset(snapshot.snapshot_id for snapshot in self.vanished) - present_ids
+
+    def with_trusted(self, snapshot_ids: Collection[str]) -> Catalog:
+        """Return a copy that treats the given unsigned snapshots as trusted."""
+        trusted = [snapshot for snapshot in self.unsigned if str(snapshot.id) in snapshot_ids]
+        if not trusted:
+            return self
+        rest = tuple(snapshot for snapshot in self.unsigned if str(snapshot.id) not in snapshot_ids)
+        return replace(self, snapshots=oldest_first((*self.snapshots, *trusted)), unsigned=rest)
+
+    def with_pin(self, snapshot_id: SnapshotId, pin: Pin) -> Catalog:
+        """Return a copy in which the snapshot is pinned in memory only. An existing pin is preserved."""
+        pinned = (
+            replace(snapshot, pin=pin) if snapshot.id == snapshot_id and snapshot.pin is None else snapshot
+            for snapshot in self.snapshots
+        )
+        return replace(self, snapshots=tuple(pinned))
+
+    @property
+    def newest(self) -> Snapshot | None:
+        return self.snapshots[-1] if self.snapshots else None
+
+    @cached_property
+    def unresolved_reset(self) -> ClusterReset | None:
+        """The unresolved reset, if the cluster was bootstrapped again and still lacks its data."""
+        return find_unresolved_reset(self.snapshots)
+
+    @cached_property
+    def cautions(self) -> Mapping[str, Caution]:
+        """The snapshots that are probably not what a user wants to restore, by ID."""
+        return find_cautions(self.snapshots)
+
+    def has_cluster_data(self, snapshot: Snapshot) -> bool:
+        """Return False if the snapshot was taken during an unresolved cluster reset."""
+        return self.unresolved_reset is None or not self.unresolved_reset.lacks_data(snapshot)
+
+    @cached_property
+    def newest_verified(self) -> Snapshot | None:
+        """The newest verified snapshot that contains the cluster's data. A recovery uses it by default."""
+        return next(
+            (
+                snapshot
+                for snapshot in reversed(self.snapshots)
+                if snapshot.is_verified and self.has_cluster_data(snapshot)
+            ),
+            None,
+        )
+
+    def last_taken_at(self, *, now: datetime) -> datetime | None:
+        """Return when the newest snapshot was taken, or None if there is none.
+
+        Snapshots dated in the future are ignored, because they would suspend the schedule until that date.
+        """
+        times = (snapshot.taken_at for snapshot in reversed(self.snapshots))
+        return next(
+            (taken_at for taken_at in times if not is_in_future(taken_at, now=now, skew=MAX_SYNCED_CLOCK_SKEW)), None
+        )
+
+    @cached_property
+    def drills(self) -> tuple[tuple[Snapshot, Verification], ...]:
+        """Each drilled snapshot paired with its latest drill result, most recent drill first."""
+        drills = [(snapshot, drill) for snapshot in self.snapshots if (drill := snapshot.drill)]
+        return tuple(sorted(drills, key=lambda pair: pair[1].at, reverse=True))
+
+    @property
+    def last_good_drill_at(self) -> datetime | None:
+        """The time of the last successful drill of any snapshot."""
+        return next((drill.at for _, drill in self.drills if drill.passed), None)
+
+    @property
+    def recovered_at(self) -> datetime | None:
+        """The time of the last successful recovery from a snapshot."""
+        return self.recovered.at if self.recovered is not None else None
+
+    @property
+    def last_drill(self) -> tuple[Snapshot, Verification] | None:
+        """The last drill that passed or failed. Inconclusive drills are skipped."""
+        return next((pair for pair in self.drills if pair[1].result is not VerificationResult.INCONCLUSIVE), None)
+
+    @property
+    def failed_drill(self) -> tuple[Snapshot, Verification] | None:
+        """The last conclusive drill if it failed, otherwise None."""
+        last = self.last_drill
+        return last if last is not None and not last[1].passed else None
+
+    def shares_no_member_with(self, topology: tuple[TopologyMember, ...]) -> bool:
+        """Return whether none of the members shares an ID, name or peer URL with a member in any snapshot.
+
+        One match is enough, because a recovery changes IDs but keeps names or addresses. Returns False if either side
+        has no known members.
+        """
+        known = (member for snapshot in self.snapshots for member in snapshot.manifest.topology)
+        return have_no_member_in_common(known, topology)

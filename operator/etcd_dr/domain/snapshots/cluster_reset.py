@@ -1,0 +1,190 @@
+"""Detects a cluster reset, in which a lost cluster was bootstrapped again without its data.
+
+A snapshot indicates a reset if it has a different history, fewer keys and a Raft entry for every revision. A restored
+cluster has too few entries to qualify, and a mass deletion continues the same history. Manual imports are ignored.
+
+Until the reset is resolved, recovery plans, drills, retention and `latest-verified` use the last verified snapshot from
+before it. Snapshots of the new cluster are kept, but must be selected explicitly.
+
+A reset may be intentional. It is resolved when the new cluster has about as many keys as the old one, when a user pins
+one of its snapshots or saves one with `--accept-new-cluster-id`, or after 30 days.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass, replace
+from datetime import timedelta
+
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.cluster_fingerprint import ClusterMatch
+from etcd_dr.domain.snapshots.manifest import have_no_member_in_common
+from etcd_dr.domain.snapshots.revision_bump import share_history, written_range
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.text import format_count
+
+INITIAL_REVISION = 1
+"""The revision of a cluster that has never been written to."""
+_MIN_RESTORED_FRACTION = 0.8
+"""The minimum fraction of keys that a recovery is expected to restore. The others may be newer or have expired."""
+_ACCEPT_AFTER = timedelta(days=30)
+_INDEX_TOLERANCE = 10
+"""A tolerance in Raft entries, because a member does not read its revision and its applied index atomically."""
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterReset:
+    """An event in which the cluster was bootstrapped again without its data.
+
+    `last` and `first` are the verified snapshots immediately before and after the reset. `resolved_by` is the first
+    snapshot that has the data again, or with which the new cluster was accepted.
+    """
+
+    last: Snapshot
+    first: Snapshot
+    resolved_by: Snapshot | None = None
+
+    @property
+    def is_resolved(self) -> bool:
+        return self.resolved_by is not None
+
+    @property
+    def description(self) -> str:
+        keys_before = self.last.summary.live_keys
+        keys_after = self.first.summary.live_keys
+        return (
+            f"the cluster has lost its data and was bootstrapped again with empty data. Snapshot {self.first.id} has "
+            f"only {format_count(keys_after, 'key')}. The last snapshot from before the loss is {self.last.id}, with "
+            f"{format_count(keys_before, 'key')}"
+        )
+
+    def lacks_data(self, snapshot: Snapshot) -> bool:
+        """Return whether the snapshot was taken after this reset and the reset is still unresolved."""
+        return not self.is_resolved and self.includes(snapshot)
+
+    def includes(self, snapshot: Snapshot) -> bool:
+        """Whether a snapshot was taken while the cluster was without its data, even if it has recovered since."""
+        if self.resolved_by is not None and snapshot.order >= self.resolved_by.order:
+            return False
+        return snapshot.order >= self.first.order and not snapshot.summary.is_imported
+
+
+def find_resets(snapshots: Iterable[Snapshot]) -> tuple[ClusterReset, ...]:
+    """Return the resets in a chronological sequence of snapshots. Only the last reset can be unresolved."""
+    resets: list[ClusterReset] = []
+    good: Snapshot | None = None
+    previous: Snapshot | None = None
+    for snapshot in snapshots:
+        if (
+            not snapshot.is_verified
+            or snapshot.summary.is_imported
+            or (previous and _are_different_clusters(previous, snapshot))
+        ):
+            continue
+        database = snapshot.summary
+        is_same_history = previous is None or share_history(previous, snapshot)
+        is_restored = not is_same_history and _is_restored(database.revision, database.consistent_index)
+        if previous and resets and not resets[-1].is_resolved:
+            if _resolves_reset(snapshot, resets[-1]) or (is_restored and _has_fewer_keys(previous, snapshot)):
+                resets[-1] = replace(resets[-1], resolved_by=snapshot)
+                good = snapshot
+        elif (
+            good is None
+            or is_same_history
+            or is_restored
+            or not _has_fewer_keys(snapshot, good)
+            or is_confirmed(snapshot)
+        ):
+            good = snapshot
+        else:
+            resets.append(ClusterReset(good, snapshot))
+        previous = snapshot
+    return tuple(resets)
+
+
+def find_unresolved_reset(snapshots: Iterable[Snapshot]) -> ClusterReset | None:
+    """Return the reset after which the cluster still lacks its data, or None if there is none."""
+    resets = find_resets(snapshots)
+    return resets[-1] if resets and not resets[-1].is_resolved else None
+
+
+def newest_good(snapshots: Sequence[Snapshot]) -> Snapshot | None:
+    """Return the newest verified snapshot that contains the cluster's data."""
+    reset = find_unresolved_reset(snapshots)
+    return next(
+        (
+            snapshot
+            for snapshot in reversed(snapshots)
+            if snapshot.is_verified and not (reset and reset.lacks_data(snapshot))
+        ),
+        None,
+    )
+
+
+def is_from_reset_cluster(
+    good: Snapshot | None, reset: ClusterReset | None, *, cluster_id: int, revision: int, entries: int | None
+) -> bool:
+    """Return whether a database belongs to a cluster that was bootstrapped without the data in snapshot `good`.
+
+    `reset` is the catalog's unresolved reset, and `entries` is the database's applied Raft index. A cluster that was
+    restored long ago and never backed up since cannot be distinguished from a reset.
+    """
+    if good is None or good.summary.is_imported or _is_restored(revision, entries):
+        return False
+    summary = good.summary
+    is_same_id = good.summary.cluster_id in (None, format_etcd_id(cluster_id))
+    new_revisions = revision - summary.revision
+    index = summary.consistent_index
+    # A busy new cluster can overtake the old revision, but it then has too few Raft entries to be a continuation.
+    has_entries = entries is None or index is None or new_revisions <= entries - index + _INDEX_TOLERANCE
+    return reset is not None or not (is_same_id and new_revisions >= 0 and has_entries)
+
+
+def _is_restored(revision: int, entries: int | None) -> bool:
+    """Return whether a database has too few Raft entries for its revision, which means that it was restored.
+
+    Returns False if `entries` is unknown.
+    """
+    return written_range(revision, entries=entries).after > INITIAL_REVISION
+
+
+def _resolves_reset(snapshot: Snapshot, reset: ClusterReset) -> bool:
+    is_settled = snapshot.taken_at - reset.first.taken_at >= _ACCEPT_AFTER
+    return is_settled or is_confirmed(snapshot) or not _has_fewer_keys(snapshot, reset.last)
+
+
+def _has_fewer_keys(snapshot: Snapshot, other: Snapshot) -> bool:
+    """Return whether `snapshot` has significantly fewer keys than `other`, excluding Events if both counted them.
+
+    A new Kubernetes cluster creates hundreds of keys automatically. If the `kube-system` namespace has a different
+    identity, any decrease is therefore significant.
+    """
+    keys = snapshot.non_event_keys
+    other_keys = other.non_event_keys
+    if keys is None or other_keys is None:
+        keys = snapshot.summary.live_keys
+        other_keys = other.summary.live_keys
+    return keys < (other_keys if _is_other_kubernetes(snapshot, other) else _MIN_RESTORED_FRACTION * other_keys)
+
+
+def _is_other_kubernetes(snapshot: Snapshot, other: Snapshot) -> bool:
+    other_content = other.content
+    content = snapshot.content
+    if other_content is None or content is None:
+        return False
+    return (
+        other_content.compare(content, cluster=snapshot.summary.cluster, records_at=lambda _: {})
+        is ClusterMatch.DIFFERENT
+    )
+
+
+def is_confirmed(snapshot: Snapshot) -> bool:
+    """Return whether a user confirmed or pinned the snapshot. Automatic pins after a mass deletion do not count."""
+    return snapshot.summary.is_confirmed or (snapshot.pin is not None and snapshot.pin.fall is None)
+
+
+def _are_different_clusters(snapshot: Snapshot, other: Snapshot) -> bool:
+    """Return whether the snapshots are external backups of different clusters that share a location."""
+    if snapshot.summary.external_file is None or other.summary.external_file is None:
+        return False
+    return have_no_member_in_common(snapshot.summary.external_topology, other.summary.external_topology)

@@ -1,0 +1,273 @@
+"""Evaluates the age and status of a cluster's snapshots and drills.
+
+`health`, `doctor`, `readiness`, the break-glass kit and notifications all use these results, so each threshold is
+applied in only one place.
+
+The severity is intended for the on-call engineer. An old snapshot is only informational if there is no schedule, as is
+a first snapshot or drill that is not due yet. External backups are assumed to have a schedule, so an old one is a
+warning.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import Self
+
+from etcd_dr.domain.clock_skew import (
+    CHECK_CLOCKS_HINT,
+    describe_future_time,
+    diagnose_clock_skew,
+    is_in_future,
+    time_since,
+)
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import Verification
+from etcd_dr.domain.text import format_rough_duration, format_timestamp
+from etcd_dr.domain.thresholds import Thresholds
+from etcd_dr.hints import ShellCommand, hint, hint_commands
+
+CATCH_UP_PERIOD = timedelta(minutes=15)
+"""The time allowed for the first snapshot after a pause. It matches the delay in charts/etcd-dr/files/alerts.yaml."""
+_AGE_WITHOUT_SCHEDULE = timedelta(days=1)
+_ASSUMED_EXTERNAL_INTERVAL = timedelta(days=1)
+_DEFAULT_MAX_DRILL_AGE = timedelta(days=90)
+_SAVE = ShellCommand("etcd-dr snapshot save")
+_SAVE_HINT = hint("Check the existing snapshots, then take a new one:", ShellCommand("etcd-dr snapshot list"), _SAVE)
+_DRILL_HINT = hint("Run a drill on a machine that has the private key:", ShellCommand("etcd-dr drill run"))
+_SIGN_HINT = hint(
+    "Set trust.signing_key wherever snapshots are taken. If the existing snapshots are yours, sign them on a "
+    "machine that has the signing key:",
+    ShellCommand("etcd-dr snapshot sign --all"),
+)
+EXTERNAL_TOOL_HINT = hint(
+    "Check the log of the backup tool, and inspect its latest backups:", ShellCommand("etcd-dr watch")
+)
+
+
+@dataclass(frozen=True, slots=True)
+class BackupEvaluation:
+    """The result of one check of a cluster's backups.
+
+    `limit` is the threshold that `age` was compared with. `code` is set if all callers report the result under the same
+    code. `snapshot_ids` lists the affected snapshots, newest first.
+    """
+
+    severity: Severity
+    summary: str
+    next_step: str = ""
+    code: str = ""
+    snapshot_ids: tuple[str, ...] = ()
+    age: timedelta | None = None
+    limit: timedelta | None = None
+
+    @property
+    def is_ok(self) -> bool:
+        return self.severity is Severity.OK
+
+    def with_external_hint(self, *, is_external: bool) -> Self:
+        """Replace a hint to take a snapshot with a hint to check the backup tool, if backups are external."""
+        suggests_save = _SAVE.text in hint_commands(self.next_step)
+        return replace(self, next_step=EXTERNAL_TOOL_HINT) if is_external and suggests_save else self
+
+
+def evaluate_newest(newest: Snapshot, verified: Snapshot) -> BackupEvaluation:
+    """Check whether a recovery can use the newest snapshot, or must fall back to the older `verified` snapshot."""
+    if newest.is_verified:
+        return BackupEvaluation(Severity.OK, f"the newest snapshot ({newest.id}) is verified")
+    fallback = f"A recovery would fall back to a snapshot taken {format_rough_duration(newest.taken_at - verified.taken_at)} earlier"
+    if newest.is_damaged:
+        summary = f"the newest snapshot is damaged ({newest.damage}). {fallback}"
+        next_step = hint(
+            "Take a new snapshot, then inspect the damaged one:",
+            _SAVE,
+            ShellCommand(f"etcd-dr snapshot show {newest.id}"),
+        )
+        return BackupEvaluation(Severity.CRITICAL, summary, next_step=next_step)
+    return BackupEvaluation(
+        Severity.INFO,
+        f"the newest snapshot is not verified. {fallback}",
+        next_step=hint("Verify the snapshot:", ShellCommand(f"etcd-dr snapshot verify {newest.id}")),
+    )
+
+
+def evaluate_clock(catalog: Catalog, *, now: datetime) -> BackupEvaluation | None:
+    """Report a newest verified snapshot that is dated in the future. Return None if there is no such problem.
+
+    The result is only informational if the store's timestamp can be used instead.
+    """
+    newest = catalog.newest_verified
+    if newest is None or not is_in_future(newest.summary.taken_at, now=now):
+        return None
+    recorded_at = newest.summary.taken_at
+    taken_at = newest.taken_at
+    description = f"snapshot {newest.id} is dated {describe_future_time(recorded_at, now=now)}"
+    if is_in_future(taken_at, now=now):
+        likely_cause = diagnose_clock_skew(recorded_at, oldest_other=catalog.snapshots[0].taken_at, now=now)
+        return BackupEvaluation(
+            Severity.WARNING,
+            f"{description}, so the potential data loss cannot be determined ({likely_cause})",
+            next_step=hint(CHECK_CLOCKS_HINT, "Then take a new snapshot:", _SAVE),
+            code="snapshot.clock",
+        )
+    return BackupEvaluation(
+        Severity.INFO,
+        f"{description}, but the store received it at {format_timestamp(taken_at)}. The clock of the machine that took "
+        "the snapshot was wrong",
+        next_step=hint(
+            "etcd-dr uses the store's timestamp instead. Check the clock on that machine, then take a new snapshot:",
+            ShellCommand("timedatectl"),
+            _SAVE,
+        ),
+        code="snapshot.clock",
+    )
+
+
+def is_catching_up(resumed_at: datetime, *, now: datetime, interval: timedelta | None, failures: int) -> bool:
+    """Return whether to suppress age alerts because the first snapshot after a pause is still expected.
+
+    `interval` is None if there is no schedule. `failures` is the number of consecutive failed runs.
+    """
+    return interval is not None and not failures and now - resumed_at < CATCH_UP_PERIOD
+
+
+def _external_age_limit(thresholds: Thresholds) -> timedelta:
+    """Return the age at which an external backup with an unknown schedule becomes a warning."""
+    return _ASSUMED_EXTERNAL_INTERVAL * thresholds.snapshot_stale_warning_intervals
+
+
+def evaluate_age(
+    taken_at: datetime,
+    *,
+    now: datetime,
+    interval: timedelta | None,
+    thresholds: Thresholds,
+    is_external: bool = False,
+    noun: str = "verified snapshot",
+) -> BackupEvaluation:
+    """Evaluate the age of the newest verified snapshot.
+
+    `interval` is the longest time between two runs, or None if no schedule is known. `is_external` means that another
+    tool takes the snapshots. `noun` is the term for the snapshot in the summary.
+    """
+    age = time_since(taken_at, now=now)
+    if age is None:
+        summary = (
+            f"cannot determine the age of the newest {noun}: it is dated {describe_future_time(taken_at, now=now)}"
+        )
+        return BackupEvaluation(Severity.WARNING, summary, next_step=CHECK_CLOCKS_HINT)
+    limit = _AGE_WITHOUT_SCHEDULE
+    severity = Severity.INFO
+    expectation = "no schedule is configured"
+    if interval:
+        limit = interval * thresholds.snapshot_stale_warning_intervals
+        expectation = f"expected every {format_rough_duration(interval)}"
+        is_critical = age >= interval * thresholds.snapshot_stale_critical_intervals
+        severity = Severity.CRITICAL if is_critical else Severity.WARNING
+    elif is_external:
+        limit = _external_age_limit(thresholds)
+        severity = Severity.WARNING
+        expectation = (
+            f"the default limit of {format_rough_duration(limit)} applies because the backup schedule is unknown"
+        )
+    summary = f"the newest {noun} is {format_rough_duration(age)} old"
+    if age < limit:
+        return BackupEvaluation(Severity.OK, summary, age=age, limit=limit)
+    return BackupEvaluation(severity, f"{summary} ({expectation})", next_step=_SAVE_HINT, age=age, limit=limit)
+
+
+def evaluate_nothing_verified(
+    catalog: Catalog,
+    *,
+    now: datetime,
+    interval: timedelta | None,
+    thresholds: Thresholds,
+    watching_since: datetime | None = None,
+    is_external: bool = False,
+) -> BackupEvaluation:
+    """Evaluate a catalog without a verified, trusted snapshot. Snapshots have been expected since `watching_since`."""
+    snapshots = catalog.snapshots
+    unsigned = len(catalog.unsigned)
+    damaged = sum(snapshot.is_damaged for snapshot in snapshots)
+    severity = Severity.INFO
+    age = None
+    limit = None
+    summary = "the store contains no snapshot yet"
+    next_step = _SAVE_HINT
+    if catalog.hidden:
+        summary = "no snapshots are visible"
+        next_step = hint("Restore the hidden snapshots:", ShellCommand("etcd-dr snapshot undelete"))
+    if len(snapshots) == 1:
+        summary = "the only snapshot is damaged" if damaged else "the only snapshot is not verified"
+    elif snapshots:
+        number = len(snapshots)
+        summary = (
+            f"all {number} snapshots are damaged"
+            if damaged == number
+            else f"none of the {number} snapshots is verified"
+        )
+    elif unsigned:
+        problem = (
+            "the only snapshot has no trusted signature"
+            if unsigned == 1
+            else f"none of the {unsigned} snapshots has a trusted signature"
+        )
+        severity = Severity.WARNING
+        next_step = _SIGN_HINT
+        summary = f"{problem}, so no snapshot can be selected automatically for a restore"
+    if interval:
+        limit = interval * thresholds.snapshot_stale_critical_intervals
+        age = time_since(watching_since, now=now) if watching_since is not None else None
+        if age is None:
+            severity = Severity.WARNING
+        elif age > limit:
+            severity = Severity.CRITICAL
+    elif is_external and watching_since is not None and now - watching_since >= _external_age_limit(thresholds):
+        severity = Severity.WARNING
+    return BackupEvaluation(severity, summary, next_step=next_step, age=age, limit=limit)
+
+
+def evaluate_failed_drill(snapshot: Snapshot, verification: Verification) -> BackupEvaluation:
+    """Return the critical result for a snapshot that failed its drill."""
+    return BackupEvaluation(
+        Severity.CRITICAL,
+        f"the last drill failed to restore snapshot {snapshot.id}: {verification.detail}",
+        hint(
+            "Review the drill results, then take a new snapshot and run a drill on it:",
+            ShellCommand("etcd-dr drill list"),
+            _SAVE,
+            ShellCommand("etcd-dr drill run"),
+        ),
+        code="drill.failed",
+    )
+
+
+def evaluate_drills(
+    catalog: Catalog, *, now: datetime, max_age: timedelta | None, watching_since: datetime | None = None
+) -> BackupEvaluation:
+    """Check that a drill or a real recovery succeeded within `max_age`, which defaults to 90 days."""
+    if catalog.failed_drill is not None:
+        return evaluate_failed_drill(*catalog.failed_drill)
+    succeeded_at = catalog.last_good_drill_at
+    recovered_at = catalog.recovered_at
+    limit = max_age or _DEFAULT_MAX_DRILL_AGE
+    last = "the last successful drill was"
+    if recovered_at is not None and (succeeded_at is None or recovered_at > succeeded_at):
+        last = "the last successful recovery from a snapshot was"
+        succeeded_at = recovered_at
+    if succeeded_at is None:
+        monitored_for = time_since(watching_since, now=now) if watching_since is not None else None
+        severity = Severity.INFO if monitored_for is not None and monitored_for <= limit else Severity.WARNING
+        summary = "restores are untested: no drill has passed yet"
+        return BackupEvaluation(severity, summary, _DRILL_HINT, code="drill.never", limit=limit)
+    age = time_since(succeeded_at, now=now)
+    if age is not None and age <= limit:
+        return BackupEvaluation(Severity.OK, f"{last} {format_rough_duration(age)} ago", age=age, limit=limit)
+    summary = (
+        f"cannot determine when a drill last passed: the result is dated {describe_future_time(succeeded_at, now=now)}"
+    )
+    if age is not None:
+        summary = f"{last} {format_rough_duration(age)} ago (a drill is expected every {format_rough_duration(limit)})"
+    return BackupEvaluation(Severity.WARNING, summary, _DRILL_HINT, code="drill.stale", age=age, limit=limit)

@@ -1,0 +1,245 @@
+"""Detects mass deletions by comparing counts of live keys.
+
+- Only a sudden drop is reported. It must reach both a percentage and a minimum number of keys within a time window.
+- Kubernetes Events expire in large batches, so they are excluded. A snapshot without an Event count is never compared.
+- Counts are compared only within one history. A different cluster ID, a lower term or revision, or a revision bump
+  starts a new history. Compaction does not affect live keys.
+- After a restart, the first count is compared with the newest verified snapshot. Without permission to count keys, only
+  snapshots are compared.
+- A mass deletion is recorded as a pin in the store, so every process can see it. Removing the pin acknowledges it.
+"""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.snapshots.catalog import Catalog
+from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin, is_namespace
+from etcd_dr.domain.snapshots.revision_bump import MIN_BUMP, share_history
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.hints import ShellCommand, hint
+
+PINNED_BY = "etcd-dr tripwire"
+_MAX_BUMP_INTERVAL = timedelta(minutes=15)  # Over a longer interval, a million new revisions may be real writes.
+_MAX_SNAPSHOT_AGE = timedelta(days=1)  # A drop since an older snapshot may have been gradual.
+
+
+@dataclass(frozen=True, slots=True)
+class MassDeletionThresholds:
+    """The thresholds for mass-deletion detection.
+
+    At least `fall_percent` of the keys, and at least `min_keys`, must disappear in the period `within`. The deletion is
+    reported for the duration `hold`, or until its pin is removed.
+    """
+
+    fall_percent: float = 30.0
+    min_keys: int = 500
+    within: timedelta = timedelta(hours=1)
+    hold: timedelta = timedelta(days=7)
+
+    def is_mass_deletion(self, before: int, after: int) -> bool:
+        """Return whether the decrease in the key count reaches both thresholds."""
+        lost = before - after
+        return lost >= self.min_keys and 100.0 * lost >= self.fall_percent * before
+
+    def detect_drop(self, before: int, before_at: datetime, after: int, at: datetime) -> KeyCountDrop | None:
+        """Return the drop between two key counts, or None if it is below the thresholds."""
+        if not self.is_mass_deletion(before, after):
+            return None
+        return KeyCountDrop(keys_before=before, before_at=before_at, keys_after=after, at=at)
+
+
+@dataclass(frozen=True, slots=True)
+class KeyReading:
+    """A measurement of a cluster's key count.
+
+    `keys` includes all live keys. `counted` excludes the ignored prefixes and the Kubernetes Events. `events` is the
+    number of Events under `event_prefixes`. `applied_index` comes from the previous health check, if there was one.
+    """
+
+    at: datetime
+    keys: int
+    counted: int
+    revision: int
+    raft_term: int
+    cluster_id: int
+    endpoint: str = ""
+    seconds: float = 0.0
+    applied_index: int | None = None
+    events: int = 0
+    event_prefixes: frozenset[bytes] = frozenset()
+
+
+def add_reading(readings: Sequence[KeyReading], newest: KeyReading, *, within: timedelta) -> tuple[KeyReading, ...]:
+    """Add `newest` to a sliding window of readings, and return the window oldest first.
+
+    Only readings with more keys than all later readings are kept, so the first reading is the window's maximum.
+    """
+    if readings and (is_another_history(readings[-1], newest) or readings[-1].event_prefixes != newest.event_prefixes):
+        return (newest,)
+    window = (
+        reading
+        for reading in readings
+        if reading.counted > newest.counted and newest.at - reading.at <= within and reading.at <= newest.at
+    )
+    return (*window, newest)
+
+
+def drop_between_readings(readings: Sequence[KeyReading], thresholds: MassDeletionThresholds) -> KeyCountDrop | None:
+    """Return the drop from the highest reading in the window to the newest, or None if it is below the thresholds."""
+    highest = readings[0]
+    newest = readings[-1]
+    return thresholds.detect_drop(highest.counted, highest.at, newest.counted, newest.at)
+
+
+def drop_since_snapshot(
+    snapshot: Snapshot | None, reading: KeyReading, thresholds: MassDeletionThresholds
+) -> KeyCountDrop | None:
+    """Return the drop from a snapshot to a reading, or None if it is too small or the two are not comparable."""
+    if snapshot is None or snapshot.non_event_keys is None:
+        return None
+    summary = snapshot.summary
+    elapsed = reading.at - snapshot.taken_at
+    is_comparable = (
+        summary.cluster_id == format_etcd_id(reading.cluster_id)
+        and summary.revision <= reading.revision
+        and timedelta(0) <= elapsed <= _MAX_SNAPSHOT_AGE
+        and not _is_bumped(reading, summary.revision, applied_index=summary.consistent_index, elapsed=elapsed)
+    )
+    if not is_comparable:
+        return None
+    return thresholds.detect_drop(snapshot.non_event_keys, snapshot.taken_at, reading.keys - reading.events, reading.at)
+
+
+def drop_between_snapshots(catalog: Catalog, thresholds: MassDeletionThresholds) -> KeyCountDrop | None:
+    """Return the drop between the last two verified snapshots, or None if they show no mass deletion."""
+    verified = [snapshot for snapshot in catalog.snapshots if snapshot.is_verified][-2:]
+    if len(verified) < 2:
+        return None
+    older, newer = verified
+    is_comparable = (
+        older.summary.cluster_id is not None
+        and share_history(older, newer)
+        and newer.taken_at - older.taken_at <= _MAX_SNAPSHOT_AGE
+    )
+    if not is_comparable or older.non_event_keys is None or newer.non_event_keys is None:
+        return None
+    return thresholds.detect_drop(older.non_event_keys, older.taken_at, newer.non_event_keys, newer.taken_at)
+
+
+def last_snapshot_before_drop(
+    catalog: Catalog, drop: KeyCountDrop, thresholds: MassDeletionThresholds
+) -> Snapshot | None:
+    """Return the newest verified snapshot that still contains the deleted keys.
+
+    Falls back to the newest verified snapshot taken before the drop was detected, or None if there is none.
+    """
+    verified = [
+        snapshot for snapshot in reversed(catalog.snapshots) if snapshot.is_verified and snapshot.taken_at <= drop.at
+    ]
+    unaffected = (
+        snapshot for snapshot in verified if not thresholds.is_mass_deletion(drop.keys_before, _key_count(snapshot))
+    )
+    return next(unaffected, verified[0] if verified else None)
+
+
+def is_after_drop(snapshot: Snapshot, drop: KeyCountDrop) -> bool:
+    """Return whether the snapshot's key count is closer to the count after the drop than to the count before it."""
+    keys = _key_count(snapshot)
+    return keys - drop.keys_after < drop.keys_before - keys
+
+
+def _key_count(snapshot: Snapshot) -> int:
+    """Return the snapshot's key count, excluding Events if they were counted."""
+    return snapshot.summary.live_keys if snapshot.non_event_keys is None else snapshot.non_event_keys
+
+
+def is_drop_recorded(catalog: Catalog, drop: KeyCountDrop) -> bool:
+    """Return whether a pin already records this mass deletion or a later one."""
+    pins = (snapshot.pin for snapshot in catalog.snapshots)
+    return any(pin is not None and pin.fall is not None and pin.fall.at >= drop.at for pin in pins)
+
+
+def undo_command(namespace: str = "", *, prefix: str = "") -> str:
+    """Return the command that previews restoring a namespace's deleted objects.
+
+    Without a namespace, the command lists all deleted objects. An invalid namespace gives an empty string. `prefix`
+    selects the Kubernetes cluster if several share one etcd.
+    """
+    cluster = f" --etcd-prefix {shlex.quote(prefix)}" if prefix else ""
+    if not namespace:
+        return f"etcd-dr objects list --deleted{cluster}"
+    if not is_namespace(namespace):
+        return ""
+    return f"etcd-dr objects restore -n {namespace} --before-deletion --dry-run{cluster}"
+
+
+def undo_hint(drop: KeyCountDrop) -> str:
+    """Return a hint that shows which objects can be restored."""
+    if not drop.namespaces:
+        return hint("List the deleted objects:", ShellCommand(undo_command()))
+    first, *others = drop.namespaces
+    more = f"Repeat the command for {' and '.join(others)}." if others else ""
+    return hint("Preview the objects that can be restored:", ShellCommand(undo_command(first)), more)
+
+
+def pin_reason(drop: KeyCountDrop, *, earlier: Pin | None = None) -> str:
+    """Return the reason for a mass-deletion pin, preserving the reason of an earlier pin of another kind."""
+    reason = (
+        f"mass deletion: the key count dropped from {drop.keys_before} at {drop.before_at:%Y-%m-%d %H:%M} UTC to "
+        f"{drop.keys_after} at {drop.at:%Y-%m-%d %H:%M} UTC ({-drop.percent:.0f}%)"
+    )
+    if earlier is None or earlier.fall is not None:
+        return reason
+    return f"{reason}; previously pinned by {earlier.by}: {earlier.reason or 'no reason given'}"
+
+
+@dataclass(frozen=True, slots=True)
+class MassDeletion:
+    """An unacknowledged mass deletion, with the IDs of the pinned snapshot and the first snapshot after the
+    deletion.
+    """
+
+    drop: KeyCountDrop
+    snapshot_id: str
+    next_id: str | None = None
+
+
+def find_unacknowledged_deletion(catalog: Catalog, *, hold: timedelta, now: datetime) -> MassDeletion | None:
+    """Return the newest mass deletion that is still pinned and no older than `hold`, or None if there is none."""
+    pinned = [
+        (snapshot.pin.fall, snapshot)
+        for snapshot in catalog.snapshots
+        if snapshot.pin is not None and snapshot.pin.fall is not None and now - snapshot.pin.fall.at <= hold
+    ]
+    if not pinned:
+        return None
+    drop, snapshot = max(pinned, key=lambda entry: entry[0].at)
+    later = (other for other in catalog.snapshots if other.order > snapshot.order)
+    after = next((other for other in later if is_after_drop(other, drop)), None)
+    return MassDeletion(drop, str(snapshot.id), str(after.id) if after is not None else None)
+
+
+def is_another_history(earlier: KeyReading, later: KeyReading) -> bool:
+    """Return whether the readings come from different clusters, or a recovery took place between them."""
+    if later.cluster_id != earlier.cluster_id:
+        return True
+    if later.revision < earlier.revision or later.raft_term < earlier.raft_term:
+        return True
+    return _is_bumped(later, earlier.revision, applied_index=earlier.applied_index, elapsed=later.at - earlier.at)
+
+
+def _is_bumped(reading: KeyReading, revision: int, *, applied_index: int | None, elapsed: timedelta) -> bool:
+    """Return whether the revision has grown by far more than the Raft log, which indicates a revision bump.
+
+    The reading's index comes from the previous health check, so half of the minimum bump is allowed for later writes.
+    If the index is unknown, a large jump in a short time counts as a bump.
+    """
+    revisions = reading.revision - revision
+    if reading.applied_index is None:
+        return elapsed <= _MAX_BUMP_INTERVAL and revisions >= MIN_BUMP
+    return revisions - max(0, reading.applied_index - (applied_index or 0)) >= MIN_BUMP // 2

@@ -1,0 +1,230 @@
+"""Computes the revision bump for a restore, and distinguishes written revisions from skipped ones.
+
+If a restore reuses revisions, existing watches silently miss writes (etcd-io/etcd#16028). The new revision must
+therefore exceed every revision ever issued. The estimate extrapolates from the last snapshot at ten times the highest
+observed write rate, and adds one million. It grows with time, so it also exceeds the bump of an earlier recovery that
+left no trace.
+
+Every written revision needs a Raft entry, and a restore starts a new log with one entry per member (`updateCIndex` in
+etcdutl's snapshot/v3_snapshot.go). A database with N entries has therefore written at most its last N revisions.
+Cluster IDs are less reliable, because Talos preserves them and etcd derives the same ID from the same token and URLs.
+
+Manifests from before 2026-12 do not record N. For those, a jump counts as a bump if the database is compacted past it
+and has since written less than one minute's worth of revisions at the implied rate. A burst of a million writes
+followed by an idle period looks the same. All other jumps count as writes, because too large a bump is cheap, while too
+small a bump hides changes.
+
+A manual restore often has no bump. Two histories then share revision numbers, and the user must choose between them.
+"""
+
+from __future__ import annotations
+
+import itertools
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from math import ceil
+from typing import NamedTuple
+
+from etcd_dr.domain.clock_skew import is_in_future
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+
+MIN_BUMP = 1_000_000
+SAFETY_FACTOR = 10
+_MIN_WRITE_RATE = 100.0
+"""The minimum assumed write rate in revisions per second, because snapshots may not reflect peak load."""
+_BUSY_WRITE_RATE = 1000.0
+"""The write rate assumed for a cluster with a long Raft log and no measured rate.
+
+Few clusters reach this rate multiplied by the safety factor, even at peak load.
+"""
+_MAX_WRITE_RATE = 100_000.0
+"""A write rate that etcd cannot reach. A higher value indicates bad data, such as imports from two clusters."""
+_MIN_SAMPLE_SECONDS = 60.0
+"""The minimum time between two snapshots for a meaningful write rate."""
+_MIN_SLACK = 100
+_MAX_ESTIMATE = (1 << 62) - 1
+_MAX_REVISION = (1 << 63) - 1
+
+
+def bump_for(
+    file_revision: int, *, highest_seen: int | None = None, snapshots: Sequence[Snapshot] = (), until: datetime
+) -> int:
+    """Return the amount by which a restore must bump `file_revision`.
+
+    `highest_seen` is the highest revision known from any source. `snapshots` are ordered oldest first. `until` is the
+    latest time at which the cluster may have accepted writes.
+    """
+    stored = max((revision_of(snapshot) for snapshot in snapshots), default=0)
+    estimated = stored + SAFETY_FACTOR * _unseen_revisions(snapshots, until=until)
+    reached = max(file_revision, highest_seen or 0, min(estimated, _MAX_ESTIMATE))
+    return min(reached + MIN_BUMP, _MAX_REVISION) - file_revision
+
+
+def _unseen_revisions(snapshots: Sequence[Snapshot], *, until: datetime) -> int:
+    """Estimate the number of revisions written since the newest snapshot that is not dated in the future."""
+    if not snapshots:
+        return 0
+    dated = [snapshot for snapshot in snapshots if not is_in_future(snapshot.taken_at, now=until)]
+    newest = dated[-1] if dated else snapshots[0]
+    rate = revisions_per_second(snapshots)
+    if rate is None:
+        # Without a measured rate, use the length of the Raft log. Only a short log rules out a busy cluster.
+        longest = max((log.up_to - log.after for log in written_ranges(snapshots)), default=0)
+        rate = min(longest / _MIN_SAMPLE_SECONDS, _BUSY_WRITE_RATE)
+    return ceil(max(rate, _MIN_WRITE_RATE) * max(0.0, (until - newest.taken_at).total_seconds()))
+
+
+def highest_logged(revisions: Iterable[int], *, snapshots: Sequence[Snapshot], until: datetime) -> int | None:
+    """Return the highest plausible revision from the change log, or None if there is none.
+
+    Segment names are not authenticated, and the result determines the revision bump. Revisions that the cluster cannot
+    have reached are therefore ignored.
+    """
+    if not snapshots:
+        return None
+    seconds = max(0.0, (until - snapshots[0].taken_at).total_seconds())
+    limit = max(map(revision_of, snapshots)) + ceil(_MAX_WRITE_RATE * seconds)
+    return max((revision for revision in revisions if revision <= limit), default=None)
+
+
+def revisions_per_second(snapshots: Sequence[Snapshot]) -> float | None:
+    """Return the highest write rate between consecutive snapshots of the same history, or None if it is unknown.
+
+    Pairs less than a minute apart are skipped. `snapshots` are ordered oldest first.
+    """
+    rates = [
+        (revision_of(newer) - revision_of(older)) / _seconds_between(older, newer)
+        for older, newer in itertools.pairwise(snapshots)
+        if _seconds_between(older, newer) >= _MIN_SAMPLE_SECONDS and share_history(older, newer)
+    ]
+    return min(max(rates), _MAX_WRITE_RATE) if rates else None
+
+
+def share_history(older: Snapshot, newer: Snapshot) -> bool:
+    """Return whether `newer` follows from `older` through normal writes, with no restore or change of cluster."""
+    before = older.summary
+    after = newer.summary
+    revisions = after.revision - before.revision
+    if older.summary.cluster_id != newer.summary.cluster_id or revisions < 0:
+        return False
+    if after.consistent_index is None:
+        return not _appears_bumped(older, newer)
+    return revisions <= max(0, after.consistent_index - (before.consistent_index or 0))
+
+
+def _appears_bumped(older: Snapshot, newer: Snapshot) -> bool:
+    """Guess from the compact revision whether the revision was bumped between two snapshots.
+
+    A restore marks the bumped revision as compacted, whereas Kubernetes leaves the last five minutes uncompacted.
+    """
+    older_revision = revision_of(older)
+    summary = newer.summary
+    uncompacted = summary.revision - summary.compact_revision
+    is_compacted_past_jump = summary.compact_revision - older_revision >= MIN_BUMP
+    return is_compacted_past_jump and uncompacted * _seconds_between(older, newer) < _MIN_SAMPLE_SECONDS * (
+        summary.revision - older_revision
+    )
+
+
+def _seconds_between(older: Snapshot, newer: Snapshot) -> float:
+    return (newer.taken_at - older.taken_at).total_seconds()
+
+
+class WrittenRevisions(NamedTuple):
+    """The range of revisions (`after`, `up_to`] that one Raft log may have written."""
+
+    after: int
+    up_to: int
+
+
+def written_range(revision: int, *, entries: int | None) -> WrittenRevisions:
+    """Return the revisions that `entries` Raft entries may have written. If the count is unknown, return all."""
+    return WrittenRevisions(0 if entries is None else max(0, revision - entries), revision)
+
+
+def written_ranges(snapshots: Sequence[Snapshot]) -> Iterator[WrittenRevisions]:
+    """Yield the range of written revisions for each snapshot. `snapshots` are ordered oldest first."""
+    for older, newer in zip((None, *snapshots), snapshots, strict=False):
+        database = newer.summary
+        entries = database.consistent_index
+        if entries is None and older is not None and _appears_bumped(older, newer):
+            entries = database.revision - database.compact_revision
+        yield written_range(database.revision, entries=entries)
+
+
+@dataclass(frozen=True, slots=True)
+class RevisionHistory:
+    """The snapshots that share one Raft log, oldest first, and the revisions that the log wrote."""
+
+    snapshots: tuple[Snapshot, ...]
+    written: WrittenRevisions
+
+    def excludes(self, snapshot: Snapshot, revision: int) -> bool:
+        """Return whether the state at `revision`, based on `snapshot`, belongs to a different, diverged history."""
+        return revision > self.written.after and snapshot not in self.snapshots and not snapshot.summary.is_imported
+
+
+def histories_with(revision: int, snapshots: Sequence[Snapshot], *, logged: Mapping[str, int]) -> list[RevisionHistory]:
+    """Return the histories that wrote a revision, oldest first. A restore without a bump can result in several.
+
+    `logged` maps a snapshot ID to the last revision of the change log that follows it. Manual imports are ignored.
+    """
+    histories: list[RevisionHistory] = []
+    for snapshot, written in zip(snapshots, written_ranges(snapshots), strict=True):
+        if snapshot.summary.is_imported:
+            continue
+        up_to = max(written.up_to, logged.get(snapshot.summary.id, 0))
+        continued = next(
+            (history for history in reversed(histories) if _share_raft_log(history.snapshots[-1], snapshot)), None
+        )
+        if continued is None:
+            histories.append(RevisionHistory((snapshot,), WrittenRevisions(_restored_from(written, histories), up_to)))
+        else:
+            up_to = max(up_to, continued.written.up_to)
+            histories[histories.index(continued)] = RevisionHistory(
+                (*continued.snapshots, snapshot), WrittenRevisions(continued.written.after, up_to)
+            )
+    return [history for history in histories if history.written.after < revision <= history.written.up_to]
+
+
+def _share_raft_log(older: Snapshot, newer: Snapshot) -> bool:
+    """Return whether two snapshots share a Raft log, even if one has no cluster ID, as on Talos."""
+    ids = {snapshot.summary.cluster_id for snapshot in (older, newer)} - {None}
+    older_index = older.summary.consistent_index
+    newer_index = newer.summary.consistent_index
+    if len(ids) > 1 or older_index is None or newer_index is None:
+        return share_history(older, newer)
+    return 0 <= revision_of(newer) - revision_of(older) <= newer_index - older_index
+
+
+def _restored_from(written: WrittenRevisions, histories: Iterable[RevisionHistory]) -> int:
+    """Return the revision at which a history starts, using the snapshot that it was restored from if that exists.
+
+    The match is approximate, because Raft entries for members, leases and compactions create no revision.
+    """
+    slack = _MIN_SLACK + (written.up_to - written.after) // 10
+    revisions = (revision_of(snapshot) for history in histories for snapshot in history.snapshots)
+    return min(
+        (revision for revision in revisions if written.after <= revision <= written.after + slack),
+        default=written.after,
+    )
+
+
+def revisions_between(written: Iterable[WrittenRevisions], *, after: int, up_to: int) -> int | None:
+    """Count the revisions written in (`after`, `up_to`], or return None if the range contains a revision bump.
+
+    Revisions above all known ranges count as written, because there is no evidence of a bump.
+    """
+    above = sorted((log for log in written if log.up_to > after), reverse=True, key=lambda log: log.up_to)
+    lowest = above[0].after if above else after
+    for log in above[1:]:
+        if log.up_to < min(lowest, up_to):
+            return None
+        lowest = min(lowest, log.after)
+    return None if after < min(lowest, up_to) else max(0, up_to - after)
+
+
+def revision_of(snapshot: Snapshot) -> int:
+    """Return the revision that etcd has after it loads the snapshot."""
+    return snapshot.summary.revision

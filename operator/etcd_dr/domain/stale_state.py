@@ -1,0 +1,124 @@
+"""Kubernetes state in a snapshot that may be stale after a restore.
+
+- An API server stores its address under `masterleases` with a 15-second lease. An address without a lease never expires
+  and keeps receiving a share of in-cluster requests. A running API server rewrites its address within 10 seconds.
+- A webhook with `failurePolicy: Fail` and no working backend rejects all matching writes, including the writes that
+  would restart its backend.
+- Node objects may describe machines that no longer exist. Only control-plane nodes are recorded.
+
+Names read from a store are untrusted, so they are validated before they are used in commands. Every manifest includes
+these records, so the code that decodes objects to collect them is in a separate module, `domain/objects/inventory.py`.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import json
+import re
+from collections.abc import Iterable
+from typing import Annotated, Any
+
+from pydantic import BeforeValidator
+
+from etcd_dr.domain.records import StoredRecord
+from etcd_dr.hints import ShellCommand, hint
+
+MAX_STALE_ENTRIES = 20
+"""The maximum number of recorded addresses, nodes or webhooks. A cluster may have thousands."""
+WEBHOOK_KINDS = ("MutatingWebhookConfiguration", "ValidatingWebhookConfiguration")
+_NAME = re.compile(r"[a-z0-9]([-a-z0-9.]{0,251}[a-z0-9])?")
+_PREFIX = re.compile(r"[-./\w]{0,200}", re.ASCII)
+
+
+def parse_masterlease_address(key: str) -> str:
+    """Return the API server address in a `masterleases` key, or an empty string for any other key."""
+    prefix, _, address = key.rpartition("/masterleases/")
+    try:
+        return str(ipaddress.ip_address(address)) if _PREFIX.fullmatch(prefix) else ""
+    except ValueError:
+        return ""
+
+
+def _filter_address_keys(value: Any) -> tuple[str, ...]:
+    """Filter out all values that are not `masterleases` keys.
+
+    A recovery deletes these keys, so a forged manifest must not be able to list any other key.
+    """
+    keys = value if isinstance(value, list | tuple) else ()
+    return tuple(key for key in keys if isinstance(key, str) and parse_masterlease_address(key))[:MAX_STALE_ENTRIES]
+
+
+class RecordedNode(StoredRecord):
+    """A control-plane node, with the addresses and host names that it reports."""
+
+    name: str
+    addresses: tuple[str, ...] = ()
+
+
+class BlockingWebhook(StoredRecord):
+    """An admission webhook that rejects requests because its Service has no working backend.
+
+    `place` is the index of the webhook in its configuration.
+    """
+
+    kind: str
+    configuration: str
+    place: int
+    service: str
+    is_missing: bool
+    """True if the Service does not exist. False if the Service exists but has no ready endpoint."""
+
+
+class StaleKubernetesState(StoredRecord):
+    """Kubernetes state in the database that may be stale after a restore."""
+
+    addresses: Annotated[tuple[str, ...], BeforeValidator(_filter_address_keys)] = ()
+    """The keys of API server addresses that have no lease and therefore do not expire."""
+    nodes: tuple[RecordedNode, ...] = ()
+    """The control-plane nodes."""
+    webhooks: tuple[BlockingWebhook, ...] = ()
+    """The required admission webhooks that have no working backend."""
+
+
+def is_kubernetes_name(text: str) -> bool:
+    """Return whether `text` is a valid Kubernetes object name, and therefore safe to use in a shell command."""
+    return _NAME.fullmatch(text) is not None
+
+
+def delete_nodes_hint(names: Iterable[str] = ()) -> str:
+    """Return a hint with the command that deletes these nodes, or a placeholder node.
+
+    The command requires a kubeconfig. After a restore from another cluster's snapshot, the original cluster may still
+    have nodes with the same names, and the current context may point to it.
+    """
+    arguments = " ".join(filter(is_kubernetes_name, names)) or "NAME"
+    return hint(
+        ShellCommand(f"kubectl --kubeconfig FILE delete node {arguments}"),
+        "Replace FILE with a copy of /etc/kubernetes/admin.conf from a node of this cluster.",
+    )
+
+
+def fail_open_hint(webhooks: Iterable[BlockingWebhook]) -> str:
+    """Return a hint with the commands that make these webhooks fail open, one for each configuration."""
+    indexes_by_configuration: dict[tuple[str, str], list[int]] = {}
+    for webhook in webhooks:
+        if is_kubernetes_name(webhook.configuration) and webhook.kind in WEBHOOK_KINDS:
+            indexes_by_configuration.setdefault((webhook.kind.lower(), webhook.configuration), []).append(webhook.place)
+    commands = (
+        f"kubectl patch {kind} {name} --type=json -p '{json.dumps([_fail_open_patch(index) for index in indexes])}'"
+        for (kind, name), indexes in indexes_by_configuration.items()
+    )
+    return hint(*map(ShellCommand, commands))
+
+
+def _fail_open_patch(index: int) -> dict[str, str]:
+    return {"op": "replace", "path": f"/webhooks/{index}/failurePolicy", "value": "Ignore"}
+
+
+def describe_webhooks(webhooks: Iterable[BlockingWebhook]) -> str:
+    """Return a comma-separated list of the webhooks, each with the reason why it is unavailable."""
+    descriptions = []
+    for webhook in webhooks:
+        reason = "does not exist" if webhook.is_missing else "has no ready endpoints"
+        descriptions.append(f"{webhook.configuration} ({webhook.service} {reason})")
+    return ", ".join(descriptions)

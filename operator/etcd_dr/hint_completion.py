@@ -1,0 +1,134 @@
+"""Add the user's command-line options to the commands in a hint, so that the commands are ready to paste.
+
+The code that creates a hint does not know how the user specified the cluster and the store. `HintCompleter` adds the
+missing options to each `etcd-dr` command that needs them, and adds certificate options to `etcdctl` commands that use
+TLS. It never adds a password or changes the sentences of a hint.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cache
+from typing import Any
+
+from etcd_dr.commands import ROOT
+from etcd_dr.hints import ShellCommand, hint, hint_parts
+
+_STANDALONE_COMMANDS = {"version", "demo", "docs", "keygen", "completion"}
+_CONFIG_ONLY_COMMANDS = {"operator", "notify test", "config check", "config show", "config unit"}
+_ENCRYPTING_COMMANDS = {"snapshot save", "snapshot import", "restore", "recover plan", "recover run", "recover resume"}
+_DECRYPTING_COMMANDS = {
+    "snapshot verify",
+    "snapshot fetch",
+    "snapshot status",
+    "snapshot import",
+    "watch",
+    "drill run",
+    "kit check",
+    "restore",
+    "recover assess",
+    "recover plan",
+    "recover run",
+    "recover resume",
+    "objects list",
+    "objects show",
+    "objects diff",
+    "objects history",
+    "objects restore",
+}
+_VERIFIED_TLS_COMMANDS = {"restore", "recover run", "recover resume", "recover abort"}
+"""Commands that reject --insecure-skip-tls-verify, because they must authenticate the cluster before modifying it."""
+_ETCDCTL_PATTERN = re.compile(r"(?<!\S)(?<! -- )etcdctl --endpoints=(?P<url>\S+)")
+"""Matches an etcdctl command, unless it follows `kubectl exec POD --`."""
+
+
+@cache
+def _command_pattern() -> re.Pattern[str]:
+    """Return a regular expression that matches an `etcd-dr` command and captures the command name."""
+    names = sorted((command.full_name for command in ROOT.runnable_commands()), key=len, reverse=True)
+    return re.compile(rf"\betcd-dr ({'|'.join(names)})\b")
+
+
+@dataclass(frozen=True, slots=True)
+class HintCompleter:
+    """Adds the options from the current command line to the commands suggested in hints."""
+
+    global_options: Mapping[str, Any] = field(default_factory=dict)
+    """The global options that the user specified, keyed by their attribute names in `GlobalOptions`."""
+    etcdctl_flags: str = ""
+    """The additional flags that etcdctl needs to connect to a TLS endpoint."""
+    has_endpoints_variable: bool = False
+    """Whether ETCDCTL_ENDPOINTS is set, in which case etcdctl rejects the --endpoints flag."""
+    flags_by_command: Mapping[str, Sequence[str]] = field(default_factory=dict)
+    """Additional flags for specific commands, formatted for the shell and keyed by command name."""
+
+    def complete(self, text: str) -> str:
+        """Return a hint with the missing options added to each of its commands."""
+        parts = [
+            ShellCommand(self.complete_command(part.text)) if isinstance(part, ShellCommand) else part
+            for part in hint_parts(text)
+        ]
+        return hint(*parts)
+
+    def complete_command(self, line: str) -> str:
+        """Return a command line with the missing options added."""
+        line = _ETCDCTL_PATTERN.sub(self._complete_etcdctl, line)
+        # After the leading text, the pieces alternate between a command name and the text that follows it.
+        result, *pieces = _command_pattern().split(line)
+        for name, rest in zip(pieces[::2], pieces[1::2], strict=True):
+            result += self._complete_etcd_dr(name, rest)
+        return result
+
+    def _complete_etcdctl(self, match: re.Match[str]) -> str:
+        options = f" {self.etcdctl_flags}" if self.etcdctl_flags and match["url"].startswith("https:") else ""
+        if self.has_endpoints_variable:
+            return f"ETCDCTL_ENDPOINTS={match['url']} etcdctl{options}"
+        return f"etcdctl{options} --endpoints={match['url']}"
+
+    def _complete_etcd_dr(self, name: str, rest: str) -> str:
+        args = rest.partition(" | ")[0].split()
+        if "--help" in args:
+            return f"etcd-dr {name}{rest}"
+        missing = [option for option in self._options_for(name) if option.split()[0] not in args]
+        return " ".join([f"etcd-dr {name}", *missing]) + rest
+
+    def _options_for(self, command: str) -> Iterator[str]:
+        if command in _STANDALONE_COMMANDS:
+            return
+        yield from self.flags_by_command.get(command, ())
+        yield from self._format_options("config")
+        if command in _CONFIG_ONLY_COMMANDS:
+            return
+        yield from self._format_options(
+            "cluster", "endpoints", "discovery_srv", "discovery_srv_name", "insecure_discovery"
+        )
+        yield from self._format_options("statefulset", "pods_kubeconfig", "pods_context", "cacert", "cert", "key")
+        if self.global_options.get("insecure_skip_tls_verify") and command not in _VERIFIED_TLS_COMMANDS:
+            yield "--insecure-skip-tls-verify"
+        yield from self._format_options("dial_timeout", "command_timeout")
+        if user := self.global_options.get("user"):
+            yield _format_option("user", user.partition(":")[0])  # Remove the password from USER:PASSWORD.
+        yield from self._format_options("password_file", "talosconfig", "context", "nodes", "store")
+        yield from self._format_options("ssh_node", "ssh_user", "ssh_option")
+        yield from self._format_options("signer", "signing_key")
+        if command in _ENCRYPTING_COMMANDS:
+            yield from self._format_options("recipient", "recipients_file")
+            if self.global_options.get("no_encryption"):
+                yield "--no-encryption"
+        if command in _DECRYPTING_COMMANDS:
+            yield from self._format_options("identity")
+
+    def _format_options(self, *names: str) -> Iterator[str]:
+        for name in names:
+            value = self.global_options.get(name)
+            items = value if isinstance(value, list) else [value]
+            for item in items:
+                if item is not None:
+                    yield _format_option(name, item)
+
+
+def _format_option(name: str, value: object) -> str:
+    return f"--{name.replace('_', '-')} {shlex.quote(str(value))}"

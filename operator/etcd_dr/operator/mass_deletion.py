@@ -1,0 +1,195 @@
+"""The job that detects mass deletions in one cluster. Its rules are in domain/snapshots/mass_deletion.py.
+
+- When the key count drops, the job pins the last good snapshot and takes a snapshot of the remaining data. It then adds
+  the most affected namespaces, which the new snapshot reveals, to the pin. Health checks in every process report the
+  deletion based on that pin.
+- A check also runs before retention, which might otherwise delete the last good snapshot.
+- A deletion is logged once, but failed steps are retried on every check until all have succeeded.
+- Slow counts run less often, so that counting takes at most 0.5% of the time.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from datetime import datetime, timedelta
+from functools import partial
+from threading import RLock
+
+from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.snapshots.mass_deletion import (
+    PINNED_BY,
+    KeyReading,
+    MassDeletionThresholds,
+    add_reading,
+    drop_between_readings,
+    drop_between_snapshots,
+    drop_since_snapshot,
+    is_after_drop,
+    is_drop_recorded,
+    last_snapshot_before_drop,
+    pin_reason,
+)
+from etcd_dr.domain.snapshots.pin import KeyCountDrop, Pin, sanitize_namespaces
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.errors import AccessDenied, EtcdError, Failure, MemberUnreachable
+from etcd_dr.operator.scope import ClusterScope
+from etcd_dr.operator.snapshots import SnapshotRunner, SnapshotRunOrigin
+from etcd_dr.ports.operator import Term
+from etcd_dr.wiring.members import mass_deletion_thresholds
+from etcd_dr.workflows.snapshots.removal import pin_snapshot
+
+_COOLDOWN = timedelta(minutes=15)  # report an ongoing deletion only once
+_IDLE_TIME_FACTOR = 200
+_SNAPSHOT_ORIGIN = SnapshotRunOrigin("mass-deletion", labels={"tripwire": "mass-deletion"})
+
+
+class MassDeletionDetector:
+    """Monitors a cluster's key count for mass deletions.
+
+    Public methods are thread-safe, and they log errors instead of raising them.
+    """
+
+    def __init__(self, scope: ClusterScope, *, runs: SnapshotRunner) -> None:
+        self._scope = scope
+        self._settings = mass_deletion_thresholds(scope.target)
+        self._clock = scope.context.clock
+        self._runs = runs
+        self._mutex = RLock()
+        self._is_checking = False
+        self._unpinned: SnapshotId | None = None
+        self._reset()
+        self._reported: KeyCountDrop | None = None
+        self._next_count_at = 0.0
+        self._cooldown_until: datetime | None = None
+
+    def check(self) -> None:
+        """Count the keys and respond to a mass deletion. Do nothing on a standby replica."""
+        if self._settings is None:
+            return
+        with self._scope.term(is_urgent=True) as term:
+            if term is None:
+                self._reset()
+                return
+            self._check(self._settings, term)
+
+    def check_before_retention(self, term: Term) -> SnapshotId | None:
+        """Check for a mass deletion now, ignoring the rate limit, so that retention keeps the last good snapshot.
+
+        Return the ID of a snapshot that must be kept but could not be pinned because the store is full, or None.
+        """
+        with self._mutex:
+            if self._settings is not None and not self._is_checking:  # a running check can itself trigger retention
+                self._next_count_at = 0.0
+                self._check(self._settings, term)
+            return self._unpinned
+
+    def _check(self, settings: MassDeletionThresholds, term: Term) -> None:
+        with self._mutex, self._scope.job("tripwire"):
+            self._is_checking = True
+            try:
+                drop = self._detect_drop(settings)
+                if drop is not None:
+                    self._handle_drop(drop, settings, term)
+            finally:
+                self._is_checking = False
+
+    def _reset(self) -> None:
+        self._readings: tuple[KeyReading, ...] = ()
+        self._needs_baseline = True  # no count has been compared with the latest snapshot yet
+        self._pending_drop: KeyCountDrop | None = None  # a reported deletion whose pin or snapshot is still missing
+
+    def _detect_drop(self, settings: MassDeletionThresholds) -> KeyCountDrop | None:
+        if self._clock.monotonic() < self._next_count_at:
+            return None
+        try:
+            reading = self._count()
+        except AccessDenied as error:
+            self._scope.update(keys_failure=Failure.of(error))
+            reading = None
+        except EtcdError:
+            return None  # the health check reports unreachable members
+        catalog = self._scope.state.catalog
+        if reading is None:
+            snapshot_drop = drop_between_snapshots(catalog, settings) if catalog is not None else None
+            return snapshot_drop if snapshot_drop != self._reported else None
+        self._scope.update(keys=reading, keys_failure=None)
+        self._next_count_at = self._clock.monotonic() + _IDLE_TIME_FACTOR * reading.seconds
+        self._readings = add_reading(self._readings, reading, within=settings.within)
+        if self._cooldown_until is not None and reading.at < self._cooldown_until:
+            return None
+        drop = drop_between_readings(self._readings, settings)
+        if drop is not None:
+            # Another Kubernetes cluster may have started to use this etcd, and its expiring events would resemble a
+            # mass deletion. Detect the event prefixes again and recount.
+            with suppress(EtcdError):
+                reading = self._count(detect_events=True) or reading
+            self._readings = add_reading(self._readings, reading, within=settings.within)
+            self._needs_baseline = self._needs_baseline or len(self._readings) == 1
+            drop = drop_between_readings(self._readings, settings)
+        if drop is None and self._needs_baseline and catalog is not None:
+            drop = drop_since_snapshot(catalog.newest_verified, reading, settings)
+            self._needs_baseline = drop is not None
+        return drop or self._pending_drop
+
+    def _count(self, *, detect_events: bool = False) -> KeyReading | None:
+        """Count the live keys, or return None if no counter is configured. Raises EtcdError on failure."""
+        if self._scope.counter is None:
+            return None
+        report = self._scope.state.report
+        if report is not None and report.is_unreachable:
+            raise MemberUnreachable("no member responded to the last health check", subject=self._scope.cluster)
+        with self._scope.key_count_lock:
+            return self._scope.counter.count(report, refresh_event_prefixes=detect_events)
+
+    def _handle_drop(self, drop: KeyCountDrop, settings: MassDeletionThresholds, term: Term) -> None:
+        catalog = self._scope.read_catalog()
+        if self._pending_drop is not None or not is_drop_recorded(catalog, drop):
+            good_snapshot = last_snapshot_before_drop(catalog, drop, settings)
+            if self._pending_drop is None:
+                self._report(drop, good_snapshot)
+            self._pending_drop = drop
+            if good_snapshot is not None:
+                self._unpinned = good_snapshot.id
+                self._runs.retry_if_store_full(term, partial(self._pin, good_snapshot, drop))
+                self._unpinned = None
+            has_later_snapshot = catalog.newest is not None and is_after_drop(catalog.newest, drop)
+            if not has_later_snapshot and not self._runs.take_now(term, _SNAPSHOT_ORIGIN):
+                self._scope.read_catalog()
+                return  # the running snapshot may predate the deletion, so retry on the next check
+            self._add_namespaces_to_pin(drop)
+            self._pending_drop = None
+        self._reported = drop
+        self._cooldown_until = self._clock.now() + _COOLDOWN
+        self._readings = self._readings[-1:]
+        self._needs_baseline = False
+
+    def _add_namespaces_to_pin(self, drop: KeyCountDrop) -> None:
+        """Add the most affected namespaces to the pin, if they are known. A pin that was removed is not recreated."""
+        scope = self._scope
+        catalog = scope.read_catalog()
+        objects = scope.state.objects
+        if objects is None or catalog.newest is None:
+            return
+        if objects.snapshot_id != str(catalog.newest.id) or not objects.most_affected_namespaces:
+            return
+        for snapshot in catalog.snapshots:
+            pin = snapshot.pin
+            if pin is not None and pin.fall is not None and pin.fall.at == drop.at:
+                updated_drop = drop.replace(namespaces=sanitize_namespaces(objects.most_affected_namespaces))
+                updated_pin = pin.replace(fall=updated_drop)
+                pin_snapshot(scope.archive, snapshot.id, updated_pin)
+                scope.read_catalog()
+
+    def _report(self, drop: KeyCountDrop, good_snapshot: Snapshot | None) -> None:
+        self._scope.context.events.emit(
+            "tripwire.tripped",
+            level="error",
+            **self._scope.labels,
+            keys_before=drop.keys_before,
+            keys_after=drop.keys_after,
+            pinned=str(good_snapshot.id) if good_snapshot is not None else None,
+        )
+
+    def _pin(self, good_snapshot: Snapshot, drop: KeyCountDrop) -> None:
+        pin = Pin(at=self._clock.now(), by=PINNED_BY, reason=pin_reason(drop, earlier=good_snapshot.pin), fall=drop)
+        pin_snapshot(self._scope.archive, good_snapshot.id, pin)

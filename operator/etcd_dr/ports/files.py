@@ -1,0 +1,241 @@
+"""Protocols for local files, scratch space and recovery journals.
+
+- Files are readable only by their owner, because they can contain unencrypted databases.
+- Scratch files are always removed when their context exits. `sweep` removes the leftovers of killed processes, but
+  never files that are in use.
+- Journals are append-only. Repeating an identical write succeeds, because the first response may have been lost.
+- A full disk, a quota or a file size limit raises LocalStorageFull, with the directory as `subject` and the sizes in
+  `context`. Other failures raise FileUnreadable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TYPE_CHECKING, Protocol
+
+from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.snapshots.companions import CompanionFile, CompanionLimits
+from etcd_dr.domain.snapshots.manifest import MissingCompanion
+from etcd_dr.errors import UsageError
+from etcd_dr.ports.context import Cancellation
+
+if TYPE_CHECKING:  # Most commands use files without loading the recovery and kit models.
+    from etcd_dr.domain.recovery.journal import JournalEntry
+    from etcd_dr.domain.recovery.plan import Plan
+
+
+class ScratchFile(Protocol):
+    """A temporary file that one thread can read while another thread appends to it."""
+
+    @property
+    def path(self) -> Path:
+        """A path at which the file can be opened for reading until its context exits."""
+
+    def append(self, data: bytes | bytearray | memoryview) -> None: ...
+
+    def read_at(self, offset: int, count_bytes: int) -> bytes:
+        """Return `count_bytes` bytes from `offset`, or fewer at the current end of the file."""
+
+
+class ScratchSpace(Protocol):
+    """Temporary storage for the database copies that are used to verify snapshots."""
+
+    @property
+    def location(self) -> str:
+        """A human-readable description of the location."""
+
+    def create(self, *, expected_bytes: int) -> AbstractContextManager[ScratchFile]:
+        """Create an empty file. Raises LocalStorageFull if there is no space for `expected_bytes` plus a margin."""
+
+    def sweep(self) -> tuple[str, ...]:
+        """Remove the files left by killed processes, and return their names. Safe while other processes run."""
+
+
+class PartialFile(Protocol):
+    """A file that appears at its destination only when it is committed. Finish it with either `commit` or `abort`."""
+
+    @property
+    def path(self) -> Path:
+        """The temporary path, at which the file can be read and modified until `commit`."""
+
+    def write(self, data: bytes | bytearray | memoryview) -> None: ...
+
+    def flush_ahead(self) -> None:
+        """Start flushing to disk in the background, so that `commit` finishes sooner."""
+
+    def commit(self) -> Path:
+        """Flush the file to disk, move it to its destination and return that path."""
+
+    def abort(self) -> None:
+        """Remove the partial file. Safe to call twice and after a failed `commit`."""
+
+
+class FileSink(Protocol):
+    def begin_file(self, destination: Path, *, overwrite: bool, expected_bytes: int = 0) -> PartialFile:
+        """Create a partial file next to its destination.
+
+        Raises FileExists if the destination exists and `overwrite` is false, UsageError if the directory is missing,
+        and LocalStorageFull if there is no space for `expected_bytes`.
+        """
+
+
+@contextmanager
+def atomic_file(
+    files: FileSink, destination: Path, *, overwrite: bool = False, expected_bytes: int = 0
+) -> Iterator[PartialFile]:
+    """Yield a file that is committed if the block succeeds and removed if it fails."""
+    part = files.begin_file(destination, overwrite=overwrite, expected_bytes=expected_bytes)
+    try:
+        yield part
+        part.commit()
+    except BaseException:
+        part.abort()
+        raise
+
+
+def check_new_directory(directory: Path) -> None:
+    """Raise UsageError unless the path is an empty directory or a new path in an existing directory."""
+    if directory.exists() and (not directory.is_dir() or any(directory.iterdir())):
+        raise UsageError(
+            "the destination already exists and is not an empty directory",
+            subject=str(directory),
+            next_step="Specify a new directory. etcd-dr does not overwrite existing files.",
+        )
+    if not directory.parent.is_dir():
+        raise UsageError(
+            "the parent of the destination does not exist or is not a directory",
+            subject=str(directory.parent),
+            next_step="Create the parent directory first.",
+        )
+
+
+class ScratchDirectories(Protocol):
+    """Provides temporary directories for operations such as drills."""
+
+    def open(self, *, expected_bytes: int) -> AbstractContextManager[Path]:
+        """Create a directory that is removed when the context exits.
+
+        Raises LocalStorageFull if there is no space for `expected_bytes` plus a margin, or if the disk fills up inside
+        the context.
+        """
+
+    def add_file(self, directory: Path, file: Path) -> Path:
+        """Hard-link a file into a scratch directory, or copy it if linking fails, and return the new path.
+
+        The new path remains valid after the original is removed. Raises the same errors as `open`.
+        """
+
+    def sweep(self) -> tuple[str, ...]:
+        """Remove the directories left by killed processes, and return their names. Safe while other processes run."""
+
+
+@dataclass(frozen=True, slots=True)
+class GatheredFiles:
+    """The companion files that were collected from a source, and the files that could not be collected."""
+
+    files: tuple[CompanionFile, ...] = ()
+    missing: tuple[MissingCompanion, ...] = ()
+
+    @property
+    def total_bytes(self) -> int:
+        return sum(len(file.body) for file in self.files)
+
+
+class CompanionSource(Protocol):
+    """A source of companion files, such as the local machine, the control-plane nodes or the Talos API."""
+
+    def gather(self, *, limits: CompanionLimits, cancellation: Cancellation) -> GatheredFiles:
+        """Collect the files without modifying the source, and name them with `companion_name`.
+
+        Files that are unreadable or exceed the limits are listed in `missing` with a reason, so only Cancelled is
+        raised. All connections are closed before this returns.
+        """
+
+
+class JournalStore(Protocol):
+    """Thread-safe storage for the recovery journals of one cluster."""
+
+    @property
+    def location(self) -> str:
+        """A human-readable description of the location."""
+
+    @property
+    def lag(self) -> int:
+        """The number of appended entries that have not been mirrored yet, or 0 if there is no mirror."""
+
+    def create(self, plan: Plan) -> None:
+        """Store a plan idempotently. Raises Busy if a different plan has the same recovery ID."""
+
+    def append(self, entry: JournalEntry) -> None:
+        """Store an entry durably and idempotently. Raises Busy if a different entry has the same number."""
+
+    def plan(self, recovery_id: str) -> Plan | None:
+        """Return the plan, or None if it does not exist. Raises JournalDamaged if it is invalid."""
+
+    def entries(self, recovery_id: str) -> tuple[JournalEntry, ...]:
+        """Return the entries, sorted by number. Raises JournalDamaged if an entry is missing or invalid."""
+
+    def recovery_ids(self) -> Sequence[str]:
+        """Return the sorted recovery IDs.
+
+        The order is chronological, because an ID starts with the time of its plan.
+        """
+
+    def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
+        """Store or replace a report, such as `report.md` or `report.json`, next to the journal."""
+
+
+class Workspace(Protocol):
+    """The local working directory of one recovery."""
+
+    @property
+    def directory(self) -> Path: ...
+
+    def open_download(self, *, early_copies: Sequence[Path]) -> AbstractContextManager[FileSink]:
+        """Open a sink for one file that can be downloaded again.
+
+        The file may be corrupt after a power failure, so check its digest before reusing it. Until the context exits,
+        the data is also copied to `early_copies` on a best-effort basis (see `MemberRestoreRequest`).
+        """
+
+    def path(self, *names: str) -> Path:
+        """Return a path in the workspace, creating its parent directory with mode 0700."""
+
+    def free_bytes(self) -> int:
+        """Return the free space on the workspace's file system."""
+
+    def digest(self, path: Path) -> Digest | None:
+        """Return the digest of a file, or None if the file does not exist."""
+
+    def have_same_contents(self, path: Path, other: Path) -> bool:
+        """Return whether both files exist and have the same contents."""
+
+    def size_bytes(self, path: Path) -> int | None:
+        """Return the size of a file, or None if the file does not exist."""
+
+    def append(self, path: Path, body: bytes) -> None:
+        """Append bytes to an existing file."""
+
+    def replace(self, path: Path, body: bytes, *, at: int, size_bytes: int) -> None:
+        """Write `body` at offset `at` in an existing file, and set the file's size to `size_bytes`."""
+
+    def read_head(self, path: Path, *, limit_bytes: int) -> bytes:
+        """Return the first bytes of a file."""
+
+    def names(self, path: Path) -> tuple[str, ...]:
+        """Return the sorted names in a directory, or an empty tuple if it does not exist."""
+
+    def discard(self, path: Path) -> None:
+        """Remove a file or directory tree from the workspace if it exists."""
+
+
+class Workspaces(Protocol):
+    @property
+    def location(self) -> str:
+        """A human-readable description of the location."""
+
+    def acquire(self, recovery_id: str) -> AbstractContextManager[Workspace]:
+        """Open and lock a recovery's workspace. Raises Busy if another local process has locked it."""

@@ -1,0 +1,197 @@
+"""Read the changes between a snapshot and a restore point, in revision order.
+
+Segments are downloaded concurrently and verified before use. A segment is unusable if it is missing, damaged, unsigned,
+from another cluster or a renamed copy. In that case, the reader falls back to other segments with the same revisions,
+such as a merged segment or a segment from another replica.
+
+Revisions are consecutive, so a missing change always raises an error instead of producing a partial result. The error
+identifies the segment and the last readable revision.
+"""
+
+from __future__ import annotations
+
+import gc
+from collections import deque
+from collections.abc import Callable, Generator, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import suppress
+from typing import TypeVar
+
+from etcd_dr.domain.changes.change_log import RestorePoint, Segment, SegmentRecord
+from etcd_dr.domain.changes.payload import ChangeBatch, ChangeEvent, parse_payload
+from etcd_dr.domain.protobuf import MalformedProtobuf
+from etcd_dr.domain.snapshots.revision_bump import revision_of
+from etcd_dr.domain.timestamps import format_rfc3339
+from etcd_dr.errors import SnapshotDamaged, StoreError
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.changes.read import UNUSABLE_SEGMENT_ERRORS, decode_payload, list_changes, read_stored_segment
+
+_PREFETCH_SEGMENTS = 16
+"""The number of concurrent downloads. At 50 ms per request, an hour of segments takes one or two seconds."""
+_PREFETCH_BYTES = 8 << 20
+"""The limit on the stored size of prefetched segments. Segments are decoded later, one at a time."""
+
+_ResultT = TypeVar("_ResultT")
+
+
+def read_ahead(
+    segments: Iterable[Segment], read: Callable[[Segment], _ResultT], *, max_bytes: int
+) -> Generator[tuple[Segment, Future[_ResultT]]]:
+    """Yield each segment in order with a future for the result of `read`, while prefetching the next segments.
+
+    At most `max_bytes` are prefetched, unless a single segment is larger.
+    """
+    in_flight: deque[tuple[Segment, Future[_ResultT]]] = deque()
+    remaining = deque(segments)
+    with ThreadPoolExecutor(_PREFETCH_SEGMENTS, thread_name_prefix="changes") as pool:
+        try:
+            while in_flight or remaining:
+                while remaining and len(in_flight) < _PREFETCH_SEGMENTS:
+                    size = sum(segment.size_bytes for segment, _ in in_flight) + remaining[0].size_bytes
+                    if in_flight and size > max_bytes:
+                        break
+                    segment = remaining.popleft()
+                    in_flight.append((segment, pool.submit(read, segment)))
+                yield in_flight.popleft()
+        finally:
+            pool.shutdown(wait=False, cancel_futures=True)
+
+
+def read_replacements(
+    unusable: Segment, archive: Archive, read: Callable[[Segment], _ResultT], *, after: int
+) -> Iterator[tuple[Segment, _ResultT]]:
+    """Yield other segments that cover an unusable segment's revisions, each with the result of `read`.
+
+    Iteration starts after revision `after` and stops at the first gap. The store is listed again, because the unusable
+    segment may have been merged into a new segment since the last listing.
+    """
+    others = [other for other in list_changes(archive, unusable.recording_id) if other != unusable]
+    while after < unusable.name.last:
+        candidates = [other for other in others if other.name.first <= after + 1 <= other.name.last]
+        if not candidates:
+            return
+        best = max(candidates, key=lambda other: other.name.last)
+        others.remove(best)
+        with suppress(*UNUSABLE_SEGMENT_ERRORS):
+            result = read(best)
+            after = best.name.last
+            yield best, result
+
+
+class ChangeReplay:
+    """A single-use iterable of the changes between a restore point's base snapshot and the restore point.
+
+    Iteration raises SnapshotDamaged if changes are missing, Cancelled on cancellation, and the same errors as
+    `read_segment`.
+
+    Attributes:
+    - `revision` and `at` are the revision and time of the last change read. They start at the snapshot's values.
+    - `leases` maps lease IDs to their granted TTLs in seconds. The TTL is 0 if the lease no longer existed when the
+      recorder queried it.
+    - `cluster_id` is the snapshot's cluster ID. Unless it is None, segments from other clusters are rejected.
+    """
+
+    def __init__(self, restore_point: RestorePoint, archive: Archive, decoder: Decoder) -> None:
+        self._restore_point = restore_point
+        self._archive = archive
+        self._decoder = decoder
+        self.revision = revision_of(restore_point.snapshot)
+        self.at = restore_point.snapshot.taken_at
+        self.leases: dict[int, int] = {}
+        self.cluster_id = restore_point.snapshot.summary.cluster_id
+        self._is_done = False
+        self._is_stopped = False
+
+    def stop(self) -> None:
+        """Stop the iteration before the next segment. This may be called from another thread."""
+        self._is_stopped = True
+
+    def __iter__(self) -> Iterator[ChangeEvent]:
+        for part in self.parts():
+            yield from part
+
+    def parts(self) -> Iterator[ChangeBatch]:
+        """Yield the changes one segment at a time."""
+        for segment, download in read_ahead(self._restore_point.segments, self._download, max_bytes=_PREFETCH_BYTES):
+            self._archive.context.raise_if_cancelled()
+            if self._is_done or self._is_stopped:
+                return
+            try:
+                record, changes = self._decode(segment, *download.result())
+            except UNUSABLE_SEGMENT_ERRORS as error:
+                for _, (record, changes) in read_replacements(segment, self._archive, self._read, after=self.revision):
+                    yield self._advance(record, changes)
+                    # A replacement may be shorter than the unusable segment and still reach the restore point.
+                    if self._restore_point.revision is None:
+                        self._is_done |= record.until >= self._restore_point.at
+                    else:
+                        self._is_done |= record.last_revision >= self._restore_point.revision
+                    if self._is_done:
+                        break
+                if self.revision < segment.name.last and not self._is_done:
+                    next_step = error.next_step if isinstance(error.__cause__, StoreError) else ""
+                    raise self._unreadable_log_error(error.message, segment, next_step=next_step) from error
+                continue
+            if record.first_revision > self.revision + 1:
+                raise self._unreadable_log_error(
+                    f"revision {self.revision + 1} is missing before this segment", segment
+                )
+            yield self._advance(record, changes)
+
+    def _read(self, segment: Segment) -> tuple[SegmentRecord, ChangeBatch]:
+        return self._decode(segment, *self._download(segment))
+
+    def _download(self, segment: Segment) -> tuple[SegmentRecord, bytes]:
+        self._archive.context.raise_if_cancelled()
+        return read_stored_segment(self._archive, segment)
+
+    def _decode(self, segment: Segment, record: SegmentRecord, stored: bytes) -> tuple[SegmentRecord, ChangeBatch]:
+        url = self._archive.store.url(segment.key(self._archive.layout))
+        payload = decode_payload(record, stored, url, self._decoder, skip_checksum=True)
+        # Each decoder forms a reference cycle with 1-2 MB of buffers. About 50 would accumulate between automatic
+        # collections.
+        gc.collect(0)
+        if self.cluster_id not in (None, record.cluster_id):
+            message = (
+                f"the segment was recorded from cluster {record.cluster_id}, but the snapshot is from cluster "
+                f"{self.cluster_id}"
+            )
+            raise SnapshotDamaged(message, subject=url)
+        try:
+            changes = parse_payload(payload, record.first_revision)
+        except MalformedProtobuf as error:
+            raise SnapshotDamaged(f"cannot parse the segment: {error}", subject=url) from error
+        if changes.next_revision != record.last_revision + 1:
+            message = f"the segment ends at revision {changes.next_revision - 1}, expected {segment.name.last}"
+            raise SnapshotDamaged(message, subject=url)
+        return record, changes
+
+    def _advance(self, record: SegmentRecord, changes: ChangeBatch) -> ChangeBatch:
+        """Return a segment's unread changes up to the restore point, and advance the current position past them."""
+        target_revision = self._restore_point.revision
+        at = self._restore_point.at
+        first = changes.count_up_to(self.revision)
+        last = max(
+            first, changes.count_received_by(at) if target_revision is None else changes.count_up_to(target_revision)
+        )
+        self._is_done = last < len(changes)
+        self.leases |= changes.leases
+        part = changes.part(first, last)
+        if len(part):
+            self.revision = int(part.main[-1])
+            self.at = part.times[-1][1] if part.times else record.until
+        return part
+
+    def _unreadable_log_error(self, reason: str, segment: Segment, *, next_step: str = "") -> SnapshotDamaged:
+        return SnapshotDamaged(
+            f"cannot read the change log after revision {self.revision} ({format_rfc3339(self.at)}): {reason}",
+            subject=self._archive.store.url(segment.key(self._archive.layout)),
+            next_step=hint(
+                next_step,
+                "The data up to that revision is available. To fetch it, run:",
+                ShellCommand(f"etcd-dr snapshot fetch --at-revision {self.revision} --to FILE"),
+            ),
+            context={"revision": self.revision},
+        )

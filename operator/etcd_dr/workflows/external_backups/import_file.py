@@ -1,0 +1,502 @@
+"""Imports a backup file from another tool as a regular snapshot, with a manifest and verification results.
+
+1. Unwrap the file and check that it is an etcd database.
+2. Hash the database. If the store already has an undamaged copy, stop.
+3. Check the database, and reject it if it is damaged.
+4. Upload it like a new snapshot, and compare the uploaded bytes with the hash from step 2. A running member writes to
+   its file continuously, and unchecked data must not become a snapshot.
+5. Write the `stored` and `intact` verifications and the manifest.
+
+External backups that stay in their original location use a subclass of `FileImport` that skips step 4.
+
+- A database from a data directory has no trailing checksum. One is appended, so that `etcdutl snapshot restore` works
+  without --skip-hash-check. The label `import.trailer` records this.
+- A database does not contain its cluster ID. The caller chooses the cluster, the store's marker is not changed, and
+  unknown members cause a warning.
+- `imported_time` determines when the snapshot was taken, and fails instead of guessing. The label `import.taken_at`
+  records the source of the time.
+- A file's name and date may come from a later copy, so the newest Kubernetes Lease or Event is also considered. Leases
+  are renewed every few seconds, which dates the snapshot to within a minute. Only the newest records are read, which
+  takes milliseconds.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+import shlex
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from itertools import islice
+from pathlib import Path
+from typing import Protocol
+
+from etcd_dr import __version__, boltdb
+from etcd_dr.domain.backup_names import FIRST_ETCD_RELEASE
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.external_backups.file_kind import FileFormat
+from etcd_dr.domain.external_backups.imported_time import (
+    ImportedTime,
+    ImportTimeEvidence,
+    check_taken_at,
+    determine_imported_time,
+)
+from etcd_dr.domain.layout import ClusterLayout, SnapshotId
+from etcd_dr.domain.protobuf import MalformedProtobuf, parse_protobuf
+from etcd_dr.domain.signatures import sign_elsewhere_hint
+from etcd_dr.domain.snapshots.catalog import TIME_LABEL, Catalog
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
+from etcd_dr.domain.snapshots.manifest import Manifest, SourceFacts, StageFacts
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.stream import TRAILER_BYTES
+from etcd_dr.domain.snapshots.verification import Verification, VerificationOrigin, VerificationResult
+from etcd_dr.domain.text import format_timestamp
+from etcd_dr.errors import DecryptionFailed, SnapshotDamaged, TimeUnknown, UnsupportedFormat
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Encoder
+from etcd_dr.ports.object_store import ObjectStore, StoreEntry
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.external_backups.unwrap import (
+    MAX_PLAIN_BYTES,
+    UnwrapDependencies,
+    UnwrappedFile,
+    read_chunks,
+    unwrap_file,
+)
+from etcd_dr.workflows.snapshots.commit import (
+    commit_snapshot,
+    database_facts,
+    discard_folder,
+    stored_usage,
+    topology_of,
+)
+from etcd_dr.workflows.snapshots.database import PlainFile, verify_intact
+from etcd_dr.workflows.snapshots.expectations import find_expectations
+from etcd_dr.workflows.transfer import SnapshotUploader, StoredCopy
+
+NOT_A_SNAPSHOT = (SnapshotDamaged, UnsupportedFormat, DecryptionFailed, TimeUnknown)
+"""Errors that affect only one file, so an import of several files can continue."""
+
+BOOTSTRAP_LABEL = "k3s.bootstrap"
+"""The label that identifies the server token required to restore a k3s or RKE2 snapshot."""
+_BOOTSTRAP = b"/bootstrap/"
+_MAX_TOKENS = 5
+
+_MAX_RECORDS = 5_000
+_MAX_TIMESTAMPS = 20
+_PROTOBUF_MAGIC = b"k8s\0"
+"""The prefix of objects that Kubernetes stores as protobuf (runtime.Unknown in k8s.io/apimachinery)."""
+_MAX_CLOCK_SKEW = timedelta(minutes=5)
+
+_KINDS = re.compile(rb"/(?:(leases)|(events)|services/endpoints/kube-system|configmaps/kube-system)/")
+_TIMESTAMP_FIELDS = {
+    b"leases": ((2, 4), (2, 3)),  # coordination.k8s.io/v1: spec.renewTime, spec.acquireTime
+    b"events": ((7,), (10,), (6,)),  # core/v1: lastTimestamp, eventTime, firstTimestamp
+}
+"""The paths to the timestamps of each resource, as protobuf field numbers from outermost to innermost."""
+_TEXT_TIME = re.compile(rb'"(?:renewTime|lastTimestamp|eventTime)": ?"(\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d)(?:\.\d+)?Z"')
+"""Matches timestamps in objects stored as JSON, and in the leader annotation used before Kubernetes 1.14."""
+
+
+class ImportDependencies(UnwrapDependencies, Protocol):
+    """Dependencies for importing a backup file into the store."""
+
+    @property
+    def archive(self) -> Archive: ...
+
+    @property
+    def encoder(self) -> Encoder: ...
+
+    @property
+    def limits(self) -> SnapshotLimits: ...
+
+
+@dataclass(frozen=True, slots=True)
+class ImportRequest:
+    """The parameters for importing a backup file.
+
+    `taken_at`, which must be timezone-aware, and `platform` override the values derived from the file name.
+    """
+
+    taken_by: str
+    taken_at: datetime | None = None
+    platform: str | None = None
+    labels: Mapping[str, str] = field(default_factory=dict)
+    limit_bytes: int = MAX_PLAIN_BYTES
+    reason: str = "import"
+    source: SourceFacts | None = None
+    """The origin of the file, if etcd-dr has just copied it from a node."""
+    utc_offset: timedelta = timedelta()
+    """The UTC offset to assume if the time in the file name has no time zone."""
+
+
+@dataclass(frozen=True, slots=True)
+class ImportOutcome:
+    """The result of an import. `is_new` is False if the store already contained the same database."""
+
+    snapshot: Snapshot
+    is_new: bool
+    layers: tuple[str, ...]
+    warnings: tuple[str, ...]
+
+
+def import_file(
+    path: Path, request: ImportRequest, catalog: Catalog, *, dependencies: ImportDependencies
+) -> ImportOutcome:
+    """Import a local file into the cluster that `catalog` describes.
+
+    Raises UsageError if the requested time is in the future, TimeUnknown if the time cannot be determined, and
+    SnapshotDamaged if the database is damaged or changes during the import. Errors from the store and `unwrap_file`
+    propagate. A failed import leaves no visible snapshot.
+    """
+    check_taken_at(request.taken_at, now=dependencies.context.clock.now())
+    with unwrap_file(path, name=str(path), dependencies=dependencies, limit_bytes=request.limit_bytes) as plain:
+        return FileImport(
+            path.name, shlex.quote(str(path)), plain.changed_at, plain, request, catalog, dependencies
+        ).run()
+
+
+def import_object(
+    key: str, request: ImportRequest, catalog: Catalog, *, dependencies: ImportDependencies
+) -> ImportOutcome:
+    """Import an object from the snapshot store by key. Raises ObjectMissing or any error of `import_file`."""
+    check_taken_at(request.taken_at, now=dependencies.context.clock.now())
+    stored = dependencies.archive.store.head(key)
+    with (
+        _download(stored, dependencies) as path,
+        unwrap_file(
+            path, name=dependencies.archive.store.url(key), dependencies=dependencies, limit_bytes=request.limit_bytes
+        ) as plain,
+    ):
+        name = key.rsplit("/", 1)[-1]
+        arguments = f"--object {shlex.quote(key)}"
+        return FileImport(name, arguments, stored.modified_at, plain, request, catalog, dependencies).run()
+
+
+def foreign_objects(store: ObjectStore, prefix: str, *, layout: ClusterLayout) -> Iterator[StoreEntry]:
+    """Yield the objects under `prefix` that etcd-dr did not write, in key order (oldest first for talos-backup)."""
+    reserved_prefixes = (layout.root.rstrip("/").rpartition("/")[0] + "/", ".etcd-dr-probe/")
+    for stored in store.list(prefix):
+        if stored.size_bytes and not stored.key.startswith(reserved_prefixes):
+            yield stored
+
+
+@contextmanager
+def _download(stored: StoreEntry, dependencies: ImportDependencies) -> Iterator[Path]:
+    with dependencies.scratch.create(expected_bytes=stored.size_bytes) as scratch:
+        with (
+            dependencies.context.phase("fetching", total_bytes=stored.size_bytes),
+            dependencies.archive.store.read(stored.key) as chunks,
+        ):
+            for chunk in dependencies.context.track_chunks(chunks):
+                scratch.append(chunk)
+        yield scratch.path
+
+
+@dataclass(frozen=True, slots=True)
+class _ImportDigests:
+    """The digests of an imported database with (`file`) and without (`database`) its trailing checksum.
+
+    `appended` is the checksum to append, and is empty if the file already has one.
+    """
+
+    file: Digest
+    database: Digest
+    appended: bytes
+
+
+@dataclass(slots=True)
+class FileImport:
+    """The import of one file. A subclass for external backups overrides some of the steps.
+
+    `name` is the file's base name, `arguments` selects the file on a command line, and `changed_at` is its modification
+    time.
+    """
+
+    name: str
+    arguments: str
+    changed_at: datetime
+    plain: UnwrappedFile
+    request: ImportRequest
+    catalog: Catalog
+    dependencies: ImportDependencies
+    event: str = "snapshot.imported"
+    digests: _ImportDigests = field(init=False)
+    warnings: list[str] = field(default_factory=list)
+
+    def run(self) -> ImportOutcome:
+        context = self.dependencies.context
+        started = context.clock.monotonic()
+        if self.plain.name.warning:
+            self.warnings.append(self.plain.name.warning)
+        self.digests = self._hash()
+        if (duplicate := self.find_duplicate()) is not None:
+            self.warnings += self._time_warnings(duplicate)
+            return self._outcome(duplicate, event="snapshot.import_known")
+        intact, status = self._examine()
+        time = self._time(status)
+        self.warnings += [*time.warnings, *self._content_warnings(status)]
+        snapshot_id = SnapshotId.create(time.taken_at, self.make_token())
+        copy = self.store(snapshot_id)
+        stored = copy.read_back_result.to_verification(at=context.clock.now(), plain_digest=self.digests.file)
+        verifications = (stored, intact, *self.compare_live(status))
+        manifest = self.build_manifest(snapshot_id, time, status, copy, seconds=context.clock.monotonic() - started)
+        snapshot = commit_snapshot(self.dependencies.archive, manifest, verifications)
+        if not snapshot.signature.is_acceptable:
+            self.warnings.append(sign_elsewhere_hint(manifest.cluster, manifest.id))
+        return self._outcome(snapshot, event=self.event)
+
+    def find_duplicate(self) -> Snapshot | None:
+        """Return an undamaged stored snapshot with identical content, or None if there is none."""
+        matches = (
+            snapshot
+            for snapshot in reversed(self.catalog.snapshots)
+            if snapshot.manifest.plain_digest == self.digests.file
+        )
+        return next((snapshot for snapshot in matches if not snapshot.is_damaged), None)
+
+    def make_token(self) -> str:
+        """Return the unique suffix of the snapshot ID."""
+        return self.dependencies.context.tokens.token()
+
+    def compare_live(self, _status: DatabaseStatus) -> Iterable[Verification]:
+        """Verify the database against live members. Imported files skip this step, because their origin is unknown."""
+        return ()
+
+    def _outcome(self, snapshot: Snapshot, *, event: str) -> ImportOutcome:
+        self.dependencies.context.events.emit(
+            event,
+            cluster=self.dependencies.archive.cluster,
+            snapshot_id=str(snapshot.id),
+            revision=snapshot.summary.revision,
+            bytes=snapshot.summary.database_bytes,
+            platform=snapshot.summary.platform,
+        )
+        return ImportOutcome(snapshot, event == self.event, self.plain.layers, tuple(self.warnings))
+
+    def _chunks(self) -> Iterator[bytes]:
+        return read_chunks(self.plain.path, name=self.name, context=self.dependencies.context)
+
+    def _hash(self) -> _ImportDigests:
+        is_raw = self.plain.kind.format is FileFormat.DATABASE
+        database = hashlib.sha256()
+        file_hash = hashlib.sha256()
+        remaining_bytes = self.plain.size_bytes - (0 if is_raw else TRAILER_BYTES)
+        with self.dependencies.context.phase("hashing", total_bytes=self.plain.size_bytes):
+            for chunk in self._chunks():
+                database.update(chunk[: max(0, remaining_bytes)])
+                file_hash.update(chunk)
+                remaining_bytes -= len(chunk)
+        appended = database.digest() if is_raw else b""
+        file_hash.update(appended)
+        return _ImportDigests(Digest.of_sha256(file_hash.digest()), Digest.of_sha256(database.digest()), appended)
+
+    def _examine(self) -> tuple[Verification, DatabaseStatus]:
+        kind = self.plain.kind
+        if kind.format is FileFormat.TRUNCATED_DATABASE:
+            raise SnapshotDamaged(f"the file is {kind.description}", subject=self.name, next_step=kind.advice)
+        verification, status = verify_intact(
+            self.file, trailer_verified=False, context=self.dependencies.context, with_usage=True
+        )
+        if status is None:
+            raise SnapshotDamaged(
+                (verification.detail),
+                subject=self.name,
+                next_step=hint(
+                    "Find another copy of the file. To list all problems in this copy, run:",
+                    ShellCommand("etcd-dr snapshot status FILE"),
+                ),
+                context={"findings": len(verification.findings)},
+            )
+        if self.digests.appended:
+            verification = verification.replace(detail=f"{verification.detail}, checksum appended during the import")
+        return verification, status
+
+    @property
+    def file(self) -> PlainFile:
+        return PlainFile(self.plain.path, self.digests.file, VerificationOrigin.SCRATCH)
+
+    @property
+    def stages(self) -> tuple[StageFacts, ...]:
+        """The compression and encryption stages applied to the stored data."""
+        return self.dependencies.encoder.stages
+
+    def _time(self, status: DatabaseStatus) -> ImportedTime:
+        now = self.dependencies.context.clock.now()
+        option = self.request.taken_at
+        name = self.plain.name.with_utc_offset(self.request.utc_offset)
+        is_time_known = option is not None or (name.taken_at is not None and not name.assumption)
+        database = None if is_time_known else newest_time_in(self.plain.path, now=now)
+        clues = ImportTimeEvidence(option, name, database, self.changed_at, status.current_revision)
+        return self.resolve_time(clues, now=now)
+
+    def resolve_time(self, clues: ImportTimeEvidence, *, now: datetime) -> ImportedTime:
+        """Return the time at which the snapshot was taken. Raises TimeUnknown if it cannot be determined reliably."""
+        try:
+            return determine_imported_time(clues, self.catalog, now=now)
+        except TimeUnknown as error:
+            error.subject = self.name
+            error.next_step = hint(
+                "Specify when the snapshot was taken, in a format such as 2020-10-15T15:35:35Z:",
+                ShellCommand(f"etcd-dr snapshot import --taken-at TIME {self.arguments}"),
+            )
+            raise
+
+    def _time_warnings(self, duplicate: Snapshot) -> Iterator[str]:
+        requested_time = self.request.taken_at
+        if requested_time is not None and abs(requested_time - duplicate.taken_at) >= timedelta(seconds=1):
+            yield (
+                hint(
+                    f"the existing snapshot's time ({format_timestamp(duplicate.taken_at)}) was not changed. To change it, "
+                    "delete the snapshot and import the file again:",
+                    ShellCommand(f"etcd-dr snapshot delete {duplicate.id}"),
+                )
+            )
+
+    def _content_warnings(self, status: DatabaseStatus) -> Iterator[str]:
+        if self.digests.appended:
+            yield (
+                "the file has no checksum, so only its structure was verified. A checksum was appended to the "
+                "stored copy"
+            )
+        for alarm in status.alarms:
+            yield hint(
+                f"the snapshot contains a {alarm.kind} alarm, which stays active after a restore. To clear the alarm "
+                "in the restored cluster, run:",
+                ShellCommand("etcdctl alarm disarm"),
+            )
+        if self.catalog.shares_no_member_with(topology_of(status.members)):
+            names = ", ".join(member.name or format_etcd_id(member.id) for member in status.members)
+            yield (
+                f"the file may belong to a different cluster: none of its members ({names}) appears in this "
+                "cluster's snapshots"
+            )
+
+    def store(self, snapshot_id: SnapshotId) -> StoredCopy:
+        """Upload the database and check the stored copy."""
+        archive = self.dependencies.archive
+        key = archive.layout.data(snapshot_id)
+        upload = SnapshotUploader(archive, key, encoder=self.dependencies.encoder)
+        succeeded = False
+        try:
+            copy = upload.run(self._checked_chunks())
+            if copy.read_back_result.result is VerificationResult.FAILED:
+                raise SnapshotDamaged(
+                    f"the stored data differs from the uploaded data: {copy.read_back_result.detail}",
+                    subject=archive.store.url(key),
+                    next_step="No snapshot was stored. Check the store's disks and network, then try again.",
+                )
+            succeeded = True
+        finally:
+            if not succeeded and upload.may_be_visible:
+                discard_folder(archive, snapshot_id)
+        return copy
+
+    def _checked_chunks(self) -> Iterator[bytes]:
+        """Yield the chunks to upload, and then raise SnapshotDamaged if the file has changed since it was hashed."""
+        sha256 = hashlib.sha256()
+        with self.dependencies.context.phase("storing", total_bytes=self.plain.size_bytes):
+            for chunk in self._chunks():
+                sha256.update(chunk)
+                yield chunk
+        sha256.update(self.digests.appended)
+        if Digest.of_sha256(sha256.digest()) != self.digests.file:
+            raise SnapshotDamaged(
+                "the file changed during the import",
+                subject=self.name,
+                next_step="Import a copy that no process is writing to. A running member writes to its database "
+                "file continuously.",
+            )
+        if self.digests.appended:
+            yield self.digests.appended
+
+    def build_manifest(
+        self, snapshot_id: SnapshotId, time: ImportedTime, status: DatabaseStatus, copy: StoredCopy, *, seconds: float
+    ) -> Manifest:
+        request = self.request
+        dependencies = self.dependencies
+        digests = self.digests
+        stored = status.stored_members()
+        platform = request.platform or self.plain.name.platform
+        return Manifest(
+            id=str(snapshot_id),
+            cluster=dependencies.archive.cluster,
+            taken_at=snapshot_id.taken_at,
+            finished_at=dependencies.context.clock.now(),
+            taken_by=request.taken_by,
+            tool_version=__version__,
+            reason=request.reason,
+            duration_seconds=round(seconds, 3),
+            source=request.source or SourceFacts(kind="import", platform=platform, original_name=self.name),
+            topology=topology_of(stored.corrected),
+            database=database_facts(
+                status, size_bytes=self.plain.size_bytes + len(digests.appended), misrecorded=stored.misrecorded()
+            ),
+            plain_digest=digests.file,
+            trailer_digest=digests.database,
+            stored_digest=copy.digest,
+            stored_size_bytes=copy.size_bytes,
+            stages=self.stages,
+            commit="conditional" if dependencies.archive.store.guarantees().put_if_absent else "unconditional",
+            labels={
+                **request.labels,
+                "import.layers": ",".join(self.plain.layers),
+                TIME_LABEL: time.origin,
+                "import.trailer": "appended" if digests.appended else "original",
+                **self._server_token_labels(),
+            },
+            usage=stored_usage(status, stages=self.stages, names_in_clear=dependencies.limits.names_in_clear),
+            expects=find_expectations(
+                self.plain.path, cluster=dependencies.archive.cluster, login=None, context=dependencies.context
+            ),
+        )
+
+    def _server_token_labels(self) -> dict[str, str]:
+        """Return a label with the names of the k3s bootstrap keys in the database.
+
+        k3s stores its certificates under a key whose name is derived from the server token that decrypts them.
+        """
+        records = boltdb.records_with(self.plain.path, (_BOOTSTRAP,), stop=self.dependencies.context.raise_if_cancelled)
+        names = [key.removeprefix(_BOOTSTRAP) for key, _ in records if key.startswith(_BOOTSTRAP)]
+        token_hashes = [name.decode() for name in names if re.fullmatch(rb"[0-9a-f]{12}", name)]
+        return {BOOTSTRAP_LABEL: ",".join(sorted(token_hashes)[:_MAX_TOKENS])} if token_hashes else {}
+
+
+def newest_time_in(path: Path, *, now: datetime) -> datetime | None:
+    """Return the time of the newest Lease or Event in an intact database, or None if there is none.
+
+    Times in the future come from a wrong clock, and are ignored. Raises FileUnreadable if the file cannot be read.
+    """
+    records = islice(boltdb.newest_records(path), _MAX_RECORDS)
+    timestamps = (
+        time for _, record in records for time in _times(record) if FIRST_ETCD_RELEASE <= time <= now + _MAX_CLOCK_SKEW
+    )
+    return max(islice(timestamps, _MAX_TIMESTAMPS), default=None)
+
+
+def _times(record: bytes) -> Iterator[datetime]:
+    """Yield the timestamps in a Lease, an Event or a leader election object."""
+    if _KINDS.search(record, 0, 512) is None:
+        return
+    try:
+        stored = parse_protobuf(record).byte_strings  # mvccpb.KeyValue: 1 is the key, 5 the value
+        kind = _KINDS.search(stored.get(1, b""))
+        value = stored.get(5, b"")
+        if kind is None:
+            return
+        yield from (datetime.fromisoformat(f"{text.decode()}Z") for text in _TEXT_TIME.findall(value))
+        if not value.startswith(_PROTOBUF_MAGIC):
+            return
+        body = parse_protobuf(value[len(_PROTOBUF_MAGIC) :]).byte_strings.get(2, b"")
+        for field_path in _TIMESTAMP_FIELDS.get(kind[1] or kind[2], ()):
+            message = parse_protobuf(body)
+            for number in field_path:
+                message = parse_protobuf(message.byte_strings.get(number, b""))
+            if seconds := message.integers.get(1):
+                yield datetime.fromtimestamp(seconds, UTC)
+    except (MalformedProtobuf, ValueError, OverflowError, OSError):
+        return  # the object is encrypted or uses another API version

@@ -1,0 +1,592 @@
+"""Scans another tool's backups, verifies each new file once, and records the results in etcd-dr's store.
+
+1. List both stores, and identify new files from the listings alone (domain/external_backups/ledger.py).
+2. Replace the records of backups that the other tool has expired with deletion records.
+3. Download, unwrap and check each new file, newest first. A valid file becomes a snapshot whose manifest points to the
+   original location and describes its encoding. An invalid file is recorded in `watched.json` with the reason. A file
+   that is not a backup is recorded there as skipped (domain/external_backups/classification.py).
+4. If live members still have the backup's revision, compare it with them.
+
+The other tool's store is never modified, and `WatchedFiles` has no write methods.
+
+A file that changes during the download is left for a later scan. If a file is unreadable for an external reason, such
+as permissions, an archive tier or a full disk, the reason is recorded and the file is retried after all others. Only a
+failure of an entire store stops the scan.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections import Counter
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from itertools import chain
+from pathlib import Path
+from typing import Protocol
+
+from etcd_dr.domain.cluster import format_etcd_id
+from etcd_dr.domain.database import DatabaseStatus
+from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.external_backups.classification import BackupClassifier, NameMatch, match_name
+from etcd_dr.domain.external_backups.file_kind import BackupContent
+from etcd_dr.domain.external_backups.imported_time import ImportedTime, ImportTimeEvidence, determine_imported_time
+from etcd_dr.domain.external_backups.ledger import (
+    LEDGER_NAME,
+    BadFile,
+    ExternalBackupLedger,
+    ServerToken,
+    group_backups_by_cluster,
+)
+from etcd_dr.domain.external_backups.scan_plan import (
+    BackupScanPlan,
+    ListedBackupFile,
+    classify_bad_files,
+    plan_backup_scan,
+    with_utc_offsets,
+)
+from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.snapshots.catalog import Catalog, expired_external_backups
+from etcd_dr.domain.snapshots.manifest import Manifest, StageFacts
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import Verification, VerificationOrigin, VerificationResult
+from etcd_dr.errors import (
+    Cancelled,
+    DecryptionFailed,
+    EtcdDrError,
+    IdentityMissing,
+    ObjectExists,
+    ObjectMissing,
+    SnapshotDamaged,
+    StoreDenied,
+    StoreError,
+    StoreUnreachable,
+    TimeUnknown,
+    UnsupportedFormat,
+)
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Phase
+from etcd_dr.ports.etcd import EtcdConnector
+from etcd_dr.workflows.external_backups.identify import identify_file, identify_head, read_head
+from etcd_dr.workflows.external_backups.import_file import (
+    BOOTSTRAP_LABEL,
+    FileImport,
+    ImportDependencies,
+    ImportRequest,
+)
+from etcd_dr.workflows.external_backups.store import ExternalBackupFiles, read_ledger
+from etcd_dr.workflows.external_backups.unwrap import unwrap_file
+from etcd_dr.workflows.health.observe_members import observe_members
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.commit import stored_usage
+from etcd_dr.workflows.snapshots.database import PlainFile, request_hash, verify_consistent
+from etcd_dr.workflows.snapshots.removal import build_removal_record, delete_objects, list_removal_records
+from etcd_dr.workflows.transfer import ReadBackResult, StoredCopy
+
+_LARGE_FILE_BYTES = 16 << 20
+"""A skipped file of this size counts toward the read limit, which bounds the download of unrelated archives."""
+_NO_RECORD = "files with missing, unsigned or unreadable etcd-dr metadata"
+_OMITTED = "hidden files and symbolic links"
+
+
+class ExternalBackupDependencies(ImportDependencies, Protocol):
+    """Dependencies for verifying and recording external backups."""
+
+    @property
+    def etcd(self) -> EtcdConnector | None: ...
+
+
+@dataclass(frozen=True, slots=True)
+class BackupScanRequest:
+    """The parameters for a scan of external backups.
+
+    Attributes:
+        newest: The number of most recent files to consider.
+        batch_size: The number of backups to read per scan, so that results appear before all files have been read.
+        server_token: The k3s or RKE2 server token, if available.
+        reads_own: Whether to read etcd-dr's own snapshots if the location has no other backups.
+    """
+
+    taken_by: str
+    newest: int
+    batch_size: int = 10
+    server_token: str | None = None
+    labels: dict[str, str] = field(default_factory=dict)
+    reads_own: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class BackupScanOutcome:
+    """The result of a scan of external backups.
+
+    `pending` lists the files that are still unread. If `has_backlog` is set, another scan should follow immediately.
+    """
+
+    catalog: Catalog
+    ledger: ExternalBackupLedger
+    pending: BackupScanPlan
+    read: int
+    has_backlog: bool
+
+
+def scan_backups(
+    request: BackupScanRequest,
+    files: ExternalBackupFiles,
+    *,
+    dependencies: ExternalBackupDependencies,
+    on_file: Callable[[ListedBackupFile, int, int], object] = lambda *_: None,
+) -> BackupScanOutcome:
+    """Scan the external backups once.
+
+    `on_file` is called before each file is read, with the file, its position and the total count. Raises StoreError if
+    either store is unreachable or denies access.
+    """
+    return _BackupScan(request, files, dependencies, on_file).run()
+
+
+def scan_until_verified(
+    request: BackupScanRequest, files: ExternalBackupFiles, *, dependencies: ExternalBackupDependencies
+) -> None:
+    """Read new backups, newest first, until no unread file is newer than a verified backup.
+
+    A recovery does not need to wait for the older files. Errors from `scan_backups` propagate.
+    """
+    one_by_one = replace(request, batch_size=1)
+    while True:
+        outcome = scan_backups(one_by_one, files, dependencies=dependencies)
+        verified = outcome.catalog.newest_verified
+        unread = outcome.pending.to_read
+        if not outcome.has_backlog or (verified is not None and verified.taken_at >= unread[0].taken_at):
+            return
+
+
+@dataclass(slots=True)
+class _BackupScan:
+    request: BackupScanRequest
+    files: ExternalBackupFiles
+    dependencies: ExternalBackupDependencies
+    on_file: Callable[[ListedBackupFile, int, int], object]
+    bad: list[BadFile] = field(default_factory=list)
+    denied: list[StoreDenied] = field(default_factory=list)
+    changed: list[ListedBackupFile] = field(default_factory=list)
+    """Files that changed while they were read. The next scan lists them again."""
+    attempts: int = 0
+
+    def run(self) -> BackupScanOutcome:
+        archive = self.dependencies.archive
+        clock = self.dependencies.context.clock
+        catalog = read_catalog(archive, with_expired=True)
+        files = self.files.listed
+        removed = {snapshot.id: snapshot for snapshot in expired_external_backups(catalog.snapshots)}
+        self._delete_records(removed.values())
+        catalog = replace(
+            catalog, snapshots=tuple(snapshot for snapshot in catalog.snapshots if snapshot.id not in removed)
+        )
+        previous_ledger = read_ledger(archive)
+        self.bad += self._classify(previous_ledger.bad if previous_ledger is not None else (), catalog)
+        reported = {(file.token, file.code, file.is_backup) for file in self.bad}
+        known = {snapshot.id.token for snapshot in catalog.all_snapshots} | {file.token for file in self.bad}
+        known |= {entry.name.rpartition("-")[2] for entry in catalog.unreadable}  # possibly from a newer release
+        pending = self._find_pending(files, known)
+        if pending.to_read:  # skip files whose records were deleted
+            known |= {removal.snapshot_id.token for removal in list_removal_records(archive)}
+            pending = self._find_pending(files, known)
+        retries = {file.token for file in self.bad if file.needs_retry}
+        if pending.to_read:
+            pending = self._read_batch(pending, catalog)
+        elif retries:  # access may have been granted, or the file restored from an archive tier
+            self._retry([file for file in with_utc_offsets(files) if file.token in retries], catalog)
+        if self.attempts and len(self.denied) == self.attempts and catalog.newest is None:
+            raise self.denied[0]  # access was denied for every file
+        if self.attempts:
+            catalog = read_catalog(archive)
+        bad = self._classify(self.bad, catalog)
+        for file in bad:
+            if (file.token, file.code, file.is_backup) not in reported:
+                self._report(file)
+        recorded = {snapshot.id.token for snapshot in catalog.snapshots} | {file.token for file in bad}
+        skipped = Counter(pending.skipped_counts) + Counter(file.skip_reason for file in bad if not file.is_backup)
+        skipped += Counter(_NO_RECORD for file in files if file.token in known and file.token not in recorded)
+        skipped += Counter({_OMITTED: self.files.omitted_count})
+        ledger = ExternalBackupLedger(
+            store=self.files.url,
+            looking_since=previous_ledger.looking_since if previous_ledger is not None else clock.now(),
+            removed_until=_newest(
+                [
+                    *(snapshot.taken_at for snapshot in removed.values()),
+                    previous_ledger.removed_until if previous_ledger is not None else None,
+                ]
+            ),
+            bad=bad,
+            passed_over=dict(sorted(skipped.items())),
+            beyond_limit=pending.beyond_limit,
+            server_token=self._server_token(catalog),
+            clusters=group_backups_by_cluster(catalog),
+        )
+        if ledger != previous_ledger:
+            archive.write(archive.layout.root + LEDGER_NAME, ledger)
+        has_backlog = self.attempts > len(self.changed) and bool(pending.to_read)
+        pending = replace(pending, unsettled=(*self.changed, *pending.unsettled))
+        return BackupScanOutcome(catalog, ledger, pending, read=self.attempts, has_backlog=has_backlog)
+
+    def _read_batch(self, pending: BackupScanPlan, catalog: Catalog) -> BackupScanPlan:
+        """Read files until `batch_size` backups have been read, and return the remaining files."""
+        classifier = BackupClassifier(_good_names(catalog))
+        backups_left = self.request.batch_size
+        while pending.to_read and backups_left:
+            file = pending.to_read[0]
+            self.on_file(file, self.attempts + 1, self.attempts + len(pending.to_read))
+            pending = pending.without_first()
+            content = self._read(file, catalog)
+            if content is BackupContent.DATABASE:
+                classifier.add_database(file.name)
+            if content is None or classifier.is_backup(file.name, content) or file.size_bytes >= _LARGE_FILE_BYTES:
+                backups_left -= 1
+            else:
+                pending = pending.with_replacement_for(file)
+        return pending
+
+    def _retry(self, files: Sequence[ListedBackupFile], catalog: Catalog) -> None:
+        newest_first = sorted(files, key=lambda file: file.taken_at, reverse=True)
+        for number, file in enumerate(newest_first, start=1):
+            self.on_file(file, number, len(files))
+            self._read(file, catalog)
+
+    def _classify(self, bad: Iterable[BadFile], catalog: Catalog) -> tuple[BadFile, ...]:
+        return classify_bad_files(bad, self.files.listed, _good_names(catalog), newest=self.request.newest)
+
+    def _find_pending(self, files: Iterable[ListedBackupFile], known: Collection[str]) -> BackupScanPlan:
+        return plan_backup_scan(
+            files,
+            read_tokens=known,
+            skipped_tokens={file.token for file in self.bad if not file.is_backup},
+            newest=self.request.newest,
+            now=self.dependencies.context.clock.now() if self.files.may_grow else None,
+            include_native=self.request.reads_own,
+        )
+
+    def _read(self, file: ListedBackupFile, catalog: Catalog) -> BackupContent | None:
+        """Read a file and record the result. Return its content type, or None if it changed or disappeared."""
+        self.attempts += 1
+        self.bad = [bad for bad in self.bad if bad.token != file.token]
+        if not file.size_bytes:
+            return self._record_bad_file(file, SnapshotDamaged("the file is empty"), BackupContent.FAILED_OUTPUT)
+        try:
+            with self._download(file) as (path, digest):
+                if not self._was_changed(file):
+                    return self._evaluate(file, path, digest, catalog)
+            self._log_event("watch.still_written", file)
+        except _NoDatabase as rejection:
+            return self._record_bad_file(file, rejection.error, rejection.content)
+        except _DownloadFailed as failure:
+            if isinstance(failure.error, ObjectMissing):
+                self._log_event("watch.gone", file)  # the backup tool deleted it after the listing
+                return None
+            if not self._was_changed(file):
+                if isinstance(failure.error, StoreDenied):
+                    self.denied.append(failure.error)
+                return self._record_bad_file(file, failure.error, failure.content)
+        self.changed.append(file)
+        return None
+
+    def _evaluate(self, file: ListedBackupFile, path: Path, digest: Digest, catalog: Catalog) -> BackupContent:
+        """Record the local copy at `path` as a snapshot or as a bad file, and return its content type."""
+        request = ImportRequest(
+            self.request.taken_by, labels=self.request.labels, reason="watched", utc_offset=file.utc_offset
+        )
+        try:
+            _record_file(
+                path,
+                _DownloadedBackup(file, self.files, digest, self._compare),
+                request,
+                catalog,
+                dependencies=self.dependencies,
+            )
+        except ObjectExists:
+            self._log_event("watch.known", file)  # another process recorded it first
+        except (StoreError, Cancelled):  # this error comes from etcd-dr's store, not from the file
+            raise
+        except EtcdDrError as error:
+            return self._record_bad_file(file, error, self._identify(path))
+        except Exception as error:  # noqa: BLE001 - a file that crashes a library must not stop the scan
+            return self._record_bad_file(file, _unexpected(error), self._identify(path))
+        return BackupContent.DATABASE
+
+    def _identify(self, path: Path) -> BackupContent:
+        try:
+            return identify_file(path, dependencies=self.dependencies)
+        except Cancelled:
+            raise
+        except Exception:  # noqa: BLE001 - one malformed or oversized file must not stop the scan
+            return BackupContent.UNSUPPORTED
+
+    def _log_event(self, event: str, file: ListedBackupFile) -> None:
+        self.dependencies.context.events.emit(event, cluster=self.dependencies.archive.cluster, file=file.name)
+
+    def _was_changed(self, file: ListedBackupFile) -> bool:
+        """Return whether the file has changed since the listing. Raises StoreUnreachable if the store is down."""
+        try:
+            return not self.files.is_unchanged(file)
+        except StoreUnreachable:
+            raise
+        except StoreError:
+            return False
+
+    def _record_bad_file(self, file: ListedBackupFile, error: EtcdDrError, content: BackupContent) -> BackupContent:
+        """Record why a file is not a usable backup, and return `content`. `_classify` sets `is_backup` later."""
+        is_encrypted = isinstance(error, DecryptionFailed | IdentityMissing) or "is_encrypted" in error.context
+        self.bad.append(
+            BadFile(
+                name=file.name,
+                size_bytes=file.size_bytes,
+                modified_at=file.modified_at,
+                taken_at=file.taken_at,
+                code=IdentityMissing.code if is_encrypted else error.code,
+                reason=error.message[:300],
+                next_step=error.next_step,
+                content=content.value,
+            )
+        )
+        return content
+
+    def _report(self, file: BadFile) -> None:
+        self.dependencies.context.events.emit(
+            "watch.bad_file" if file.is_backup else "watch.no_backup",
+            level="warning" if file.is_backup else "info",
+            cluster=self.dependencies.archive.cluster,
+            file=file.name,
+            bytes=file.size_bytes,
+            error_code=file.code,
+            reason=file.reason,
+        )
+
+    @contextmanager
+    def _download(self, file: ListedBackupFile) -> Iterator[tuple[Path, Digest]]:
+        """Yield the path and the digest of a local copy of a file.
+
+        The location may contain large unrelated files. If the first bytes rule out a database and the name does not
+        suggest one, the download stops with `_NoDatabase`. Any other failure raises `_DownloadFailed`.
+        """
+        context = self.dependencies.context
+        sha256 = hashlib.sha256()
+        content = None
+        with ExitStack() as stack:
+            try:
+                with context.phase("reading", total_bytes=file.size_bytes), self.files.read(file) as source:
+                    chunks = iter(context.track_chunks(source))
+                    head = read_head(chunks)
+                    content = identify_head(head, dependencies=self.dependencies)
+                    if len(head) < file.size_bytes:
+                        _raise_if_unrelated(file, content)
+                    scratch = stack.enter_context(self.dependencies.scratch.create(expected_bytes=file.size_bytes))
+                    for chunk in chain([head], chunks):
+                        sha256.update(chunk)
+                        scratch.append(chunk)
+            except (Cancelled, _NoDatabase):
+                raise
+            except Exception as error:
+                cause = error if isinstance(error, EtcdDrError) else _unexpected(error)
+                raise _DownloadFailed(cause, content or BackupContent.UNREADABLE) from error
+            yield scratch.path, Digest.of_sha256(sha256.digest())
+
+    def _compare(self, file: PlainFile, status: DatabaseStatus) -> Verification | None:
+        """Verify the database against the live members.
+
+        Returns None if no member is available, if the backup is from another cluster, or if a first hash request shows
+        that its revision has been compacted.
+        """
+        dependencies = self.dependencies
+        if dependencies.etcd is None or not dependencies.limits.hash_live_members:
+            return None
+        with observe_members(dependencies.etcd, deadline=dependencies.limits.call_deadline) as live:
+            ids = {format_etcd_id(member.id) for member in status.members}
+            common_members = [
+                member for member in live.members if member.id is not None and format_etcd_id(member.id) in ids
+            ]
+            if len(live.cluster_ids) != 1 or not common_members:
+                return None
+            first = min(
+                common_members, key=lambda member: member.status is not None and member.status.leader_id == member.id
+            )
+            response = request_hash(
+                live.connections[first.endpoint],
+                first,
+                revision=status.current_revision,
+                deadline=dependencies.limits.hash_deadline(status.total_size_bytes),
+                call_deadline=dependencies.limits.call_deadline,
+            )
+            if response.hash_kv is None:
+                return None
+            return verify_consistent(
+                file,
+                status,
+                live,
+                cluster_id=next(iter(live.cluster_ids)),
+                source_id=None,
+                limits=dependencies.limits,
+                context=dependencies.context,
+                early=lambda: response,
+            )
+
+    def _server_token(self, catalog: Catalog) -> ServerToken | None:
+        newest = catalog.newest_verified
+        names = newest.summary.labels.get(BOOTSTRAP_LABEL, "") if newest is not None else ""
+        return ServerToken.check(tuple(names.split(",")), self.request.server_token) if names else None
+
+    def _delete_records(self, removed: Iterable[Snapshot]) -> None:
+        """Replace the records of backups that the other tool has removed with deletion records.
+
+        An object lock or a missing permission can prevent the deletion, but the remaining records are harmless.
+        """
+        dependencies = self.dependencies
+        cluster = self.dependencies.archive.cluster
+        for snapshot in removed:
+            file = snapshot.summary.external_file.name if snapshot.summary.external_file is not None else ""
+            reason = f"the backup tool removed the file {file}".rstrip()
+            removal = build_removal_record(
+                snapshot, at=dependencies.context.clock.now(), by=self.request.taken_by, reason=reason
+            )
+            try:
+                is_deleted = delete_objects(dependencies.archive, removal).is_deleted
+            except StoreUnreachable:
+                raise
+            except StoreError as error:
+                dependencies.context.events.emit(
+                    "watch.records_kept", cluster=cluster, error_code=error.code, reason=str(error)
+                )
+                return
+            if is_deleted:
+                dependencies.context.events.emit("watch.expired", cluster=cluster, snapshot_id=str(snapshot.id))
+
+
+@dataclass(frozen=True, slots=True)
+class _DownloadedBackup:
+    """A downloaded external backup and its digest.
+
+    `compare` verifies the database against the live members, and returns None if that is not possible.
+    """
+
+    file: ListedBackupFile
+    files: ExternalBackupFiles
+    digest: Digest
+    compare: Callable[[PlainFile, DatabaseStatus], Verification | None]
+
+
+def _record_file(
+    path: Path, backup: _DownloadedBackup, request: ImportRequest, catalog: Catalog, *, dependencies: ImportDependencies
+) -> None:
+    """Record an external backup as a snapshot, using the local copy at `path`.
+
+    Raises ObjectExists if another process recorded it first, or any error of `import_file`.
+    """
+    name = backup.file.name
+    with unwrap_file(
+        path, name=backup.files.url_of(backup.file), dependencies=dependencies, limit_bytes=request.limit_bytes
+    ) as plain:
+        if not plain.is_streamable:
+            raise UnsupportedFormat(
+                "a recovery cannot use this backup directly, because its archive format does not support streaming",
+                subject=name,
+                next_step=hint(
+                    "Extract the archive, then import the database:", ShellCommand("etcd-dr snapshot import FILE")
+                ),
+            )
+        changed_at = min(backup.file.modified_at, plain.changed_at)
+        backup_import = _ExternalBackupImport(
+            name, name, changed_at, plain, request, catalog, dependencies, "watch.proven", backup=backup
+        )
+        backup_import.run()
+
+
+@dataclass(slots=True, kw_only=True)
+class _ExternalBackupImport(FileImport):
+    """An import that stores only metadata. If the backup's time is unknown, the file's modification time is used."""
+
+    backup: _DownloadedBackup
+
+    def find_duplicate(self) -> Snapshot | None:
+        """Return None, because files with identical content still count as separate backups."""
+        return None
+
+    def make_token(self) -> str:
+        return self.backup.file.token
+
+    @property
+    def file(self) -> PlainFile:
+        return PlainFile(self.plain.path, self.digests.file, VerificationOrigin.STORED_OBJECT, self.backup.digest)
+
+    @property
+    def stages(self) -> tuple[StageFacts, ...]:
+        return self.plain.stages
+
+    def store(self, _snapshot_id: SnapshotId) -> StoredCopy:
+        size_bytes = self.backup.file.size_bytes
+        digest = self.backup.digest
+        response = ReadBackResult(
+            VerificationResult.PASSED, f"read {size_bytes} bytes from the backup location", digest=digest
+        )
+        reading = Phase("reading", 0.0, size_bytes)
+        return StoredCopy(digest, size_bytes, response, (reading, reading))
+
+    def compare_live(self, status: DatabaseStatus) -> Iterable[Verification]:
+        verification = self.backup.compare(self.file, status)
+        return () if verification is None or verification.result is VerificationResult.INCONCLUSIVE else (verification,)
+
+    def resolve_time(self, clues: ImportTimeEvidence, *, now: datetime) -> ImportedTime:
+        try:
+            time = determine_imported_time(clues, self.catalog, now=now)
+        except TimeUnknown as error:
+            return ImportedTime(min(self.changed_at, now), "file", (error.message,))
+        name = clues.name
+        listed_time = self.backup.file.taken_at
+        is_vague = time.origin in ("name", "present") and (name.is_approximate or time.taken_at > self.changed_at)
+        return replace(time, taken_at=listed_time, origin="file") if is_vague and listed_time <= now else time
+
+    def build_manifest(
+        self, snapshot_id: SnapshotId, time: ImportedTime, status: DatabaseStatus, copy: StoredCopy, *, seconds: float
+    ) -> Manifest:
+        manifest = FileImport.build_manifest(self, snapshot_id, time, status, copy, seconds=seconds)
+        usage = stored_usage(status, stages=None, names_in_clear=self.dependencies.limits.names_in_clear)
+        return manifest.replace(watched=self.backup.file.to_record(self.backup.files.url), usage=usage)
+
+
+def _good_names(catalog: Catalog) -> Iterator[str]:
+    return (
+        snapshot.summary.external_file.name
+        for snapshot in catalog.snapshots
+        if snapshot.summary.external_file is not None
+    )
+
+
+def _newest(timestamps: Iterable[datetime | None]) -> datetime | None:
+    return max(filter(None, timestamps), default=None)
+
+
+def _raise_if_unrelated(file: ListedBackupFile, content: BackupContent | None) -> None:
+    if content is not None and content is not BackupContent.DATABASE and match_name(file.name) < NameMatch.KEYWORD:
+        raise _NoDatabase(content)
+
+
+def _unexpected(error: Exception) -> EtcdDrError:
+    step = "This is a bug in etcd-dr. Report it, and include the file that caused it."
+    return EtcdDrError(f"unexpected {type(error).__name__}: {error}", next_step=step)
+
+
+class _NoDatabase(Exception):
+    """The first bytes of the file show that it is not an etcd database."""
+
+    def __init__(self, content: BackupContent) -> None:
+        super().__init__(content)
+        self.content = content
+        context = {"is_encrypted": True} if content is BackupContent.ENCRYPTED else None
+        self.error = UnsupportedFormat("the file does not start with an etcd database header", context=context)
+
+
+class _DownloadFailed(Exception):
+    """The file could not be downloaded. `content` is the content type detected from its first bytes."""
+
+    def __init__(self, error: EtcdDrError, content: BackupContent) -> None:
+        super().__init__(str(error))
+        self.error = error
+        self.content = content

@@ -1,0 +1,441 @@
+"""Extracts the etcd database from a compressed, encrypted or archived backup file.
+
+- Each layer is identified by its content. The file name only helps to explain why a file is unusable.
+- Each layer is decoded to a scratch file (mode 0600), and the previous scratch file is then removed. A size limit
+  protects against decompression bombs.
+- A zip or tar archive must contain a single file (k3s and RKE2) or exactly one database among other files, such as
+  RKE's cluster state, a checksum or /etc/kubernetes.
+- Archives and gzip record a modification time, which is more reliable than the date of a copied file.
+- The original file is never modified.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+import stat
+import tarfile
+import zipfile
+import zlib
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from functools import partial
+from pathlib import Path
+from typing import IO, Protocol
+
+from etcd_dr import boltdb
+from etcd_dr.domain.backup_names import FIRST_ETCD_RELEASE, ParsedBackupName, parse_backup_name
+from etcd_dr.domain.database import Damage
+from etcd_dr.domain.external_backups.file_kind import (
+    HEAD_BYTES,
+    TAIL_BYTES,
+    BackupContent,
+    FileFormat,
+    FileKind,
+    InspectedFile,
+    detect_file_kind,
+)
+from etcd_dr.domain.external_backups.padding import check_padding
+from etcd_dr.domain.snapshots.manifest import NO_TRAILER, StageFacts
+from etcd_dr.domain.text import format_count
+from etcd_dr.errors import FileUnreadable, SnapshotDamaged, UnsupportedFormat
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.files import ScratchFile, ScratchSpace
+
+MAX_LAYERS = 4
+_MAX_ARCHIVE_FILES = 1000
+"""Archives with more files than this are not searched for a database."""
+MAX_PLAIN_BYTES = 64 << 30
+"""The size limit for decoded data. It is far above 8 GiB, the largest quota that etcd recommends."""
+
+_CHUNK_BYTES = 1 << 20
+
+
+class UnwrapDependencies(Protocol):
+    """Dependencies for decoding the layers of a backup file."""
+
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def decoder(self) -> Decoder: ...
+
+    @property
+    def scratch(self) -> ScratchSpace: ...
+
+
+@dataclass(frozen=True, slots=True)
+class UnwrappedFile:
+    """The database that was extracted from a backup file.
+
+    Attributes:
+        path: The extracted file, or the original file if it has no layers.
+        changed_at: The earliest modification time of the file and its layers, in UTC.
+        layers: The layer formats, from outermost to innermost.
+        stages: The layers as a manifest records them.
+        is_streamable: Whether a decoder can remove all layers in one pass.
+    """
+
+    path: Path
+    changed_at: datetime
+    size_bytes: int
+    kind: FileKind
+    layers: tuple[str, ...]
+    name: ParsedBackupName
+    stages: tuple[StageFacts, ...] = ()
+    is_streamable: bool = True
+
+
+@contextmanager
+def unwrap_file(
+    path: Path, *, name: str, dependencies: UnwrapDependencies, limit_bytes: int = MAX_PLAIN_BYTES
+) -> Iterator[UnwrappedFile]:
+    """Remove all layers from a file and yield the database inside. `name` is the original file name or URL.
+
+    Raises UnsupportedFormat if the content is not a database, and SnapshotDamaged if a layer is corrupt or exceeds
+    `limit_bytes`. Can also raise FileUnreadable, IdentityMissing, DecryptionFailed, LocalStorageFull or Cancelled.
+    """
+    facts = parse_backup_name(name if "://" in name else os.path.abspath(name))  # noqa: PTH100 - a name, not a path
+    unwrapper = _Unwrapper(name, dependencies, limit_bytes)
+    layers = list[str]()
+    stages: list[StageFacts] = []
+    is_streamable = True
+    with ExitStack() as stack:
+        kind, size_bytes, changed_at = unwrapper.identify(path)
+        while kind.is_layer:
+            if len(layers) == MAX_LAYERS:
+                raise UnsupportedFormat(
+                    f"the file has more than {MAX_LAYERS} layers of compression, encryption or archiving: "
+                    f"{', '.join(layers)}, …",
+                    subject=name,
+                    next_step="Extract the outer layers manually, and specify the resulting file.",
+                )
+            layers.append(kind.format.value)
+            with stack.pop_all():  # removes the previous layer's file after this layer is decoded
+                scratch = stack.enter_context(dependencies.scratch.create(expected_bytes=size_bytes))
+                packed = unwrapper.decode_layer(path, kind, scratch)
+            if (
+                packed.changed_at is not None and packed.changed_at >= FIRST_ETCD_RELEASE
+            ):  # 1970 and 1980 mean "no date"
+                changed_at = min(changed_at, packed.changed_at)
+            stages.append(packed.stage or StageFacts(name=kind.format.value))
+            is_streamable = is_streamable and packed.stage is not None
+            facts = _choose_name_facts(facts, parse_backup_name(packed.name))
+            path = scratch.path
+            kind, size_bytes, _ = unwrapper.identify(path)
+        if not kind.is_database:
+            raise unwrapper.not_a_database(facts, kind, layers)
+        if kind.format is FileFormat.DATABASE:
+            stages.append(StageFacts(name=NO_TRAILER))
+        yield UnwrappedFile(
+            path, changed_at, size_bytes, kind, tuple(layers), facts, tuple(reversed(stages)), is_streamable
+        )
+
+
+def _choose_name_facts(outside: ParsedBackupName, inside: ParsedBackupName) -> ParsedBackupName:
+    """Choose between the facts from an archive's name and the facts from the name of the file inside it.
+
+    The earlier time is preferred, because a snapshot is taken before it is archived.
+    """
+    if inside.taken_at is None:
+        return inside if outside == ParsedBackupName() else outside
+    is_later = outside.taken_at is None or outside.is_approximate or outside.taken_at > inside.taken_at
+    return inside if is_later else outside
+
+
+def read_chunks(path: Path, *, name: str, context: Context) -> Iterator[bytes]:
+    """Yield a local file in chunks of 1 MiB and report the progress. Raises FileUnreadable or Cancelled."""
+    with _translate_read_errors(name, path), path.open("rb") as file:
+        yield from context.track_chunks(_chunks(file))
+
+
+def _chunks(file: IO[bytes]) -> Iterator[bytes]:
+    while chunk := file.read(_CHUNK_BYTES):
+        yield chunk
+
+
+@dataclass(frozen=True, slots=True)
+class _PackedFile:
+    """The metadata of a file inside an archive or a compression layer.
+
+    `stage` describes how to extract the file from a stream. It is None if that is not possible, such as for a sparse
+    file in a tar archive.
+    """
+
+    name: str = ""
+    changed_at: datetime | None = None
+    size_bytes: int = 0
+    open: Callable[[], IO[bytes] | None] = lambda: None
+    """Opens the archive entry, or returns None if it is encrypted or uses an unsupported compression method."""
+    stage: StageFacts | None = None
+    is_encrypted: bool = False
+
+
+def _byte_range_stage(layer: str, start: int, size_bytes: int, **parameters: str) -> StageFacts:
+    return StageFacts(name=layer, parameters={"start": start, "bytes": size_bytes, **parameters})
+
+
+def _gzip_header(path: Path) -> _PackedFile:
+    """Return the original file name and modification time from a gzip header (RFC 1952, section 2.3)."""
+    with path.open("rb") as file:
+        head = file.read(300)
+    has_name = head[3] & 0x0C == 0x08  # FNAME is set and FEXTRA is not
+    mtime = int.from_bytes(head[4:8], "little")
+    return _PackedFile(
+        head[10:].partition(b"\0")[0].decode("utf-8", "replace") if has_name else "",
+        datetime.fromtimestamp(mtime, UTC),
+    )
+
+
+def _zip_entries(archive: zipfile.ZipFile, path: Path) -> list[_PackedFile]:
+    entries = []
+    for entry in archive.infolist():
+        is_supported = not entry.flag_bits & 1 and entry.compress_type in (zipfile.ZIP_STORED, zipfile.ZIP_DEFLATED)
+        try:
+            changed_at = datetime(*entry.date_time, tzinfo=UTC)
+        except ValueError:
+            changed_at = None
+        if not entry.is_dir():
+            open_ = partial(archive.open, entry) if is_supported else _PackedFile().open
+            stage = _zip_entry_stage(path, entry) if is_supported else None
+            is_encrypted = bool(entry.flag_bits & 1)
+            entries.append(_PackedFile(entry.filename, changed_at, entry.file_size, open_, stage, is_encrypted))
+    return entries
+
+
+def _zip_entry_stage(path: Path, entry: zipfile.ZipInfo) -> StageFacts:
+    """Locate a zip entry's data, which follows the local header and its two variable-length fields."""
+    with path.open("rb") as file:
+        file.seek(entry.header_offset)
+        header = file.read(30)
+    start = entry.header_offset + 30 + int.from_bytes(header[26:28], "little") + int.from_bytes(header[28:30], "little")
+    method = "stored" if entry.compress_type == zipfile.ZIP_STORED else "deflate"
+    return _byte_range_stage("zip", start, entry.compress_size, method=method)
+
+
+def _tar_entries(archive: tarfile.TarFile) -> list[_PackedFile]:
+    return [
+        _PackedFile(
+            entry.name,
+            _to_datetime(entry.mtime),
+            entry.size,
+            partial(archive.extractfile, entry),
+            None if entry.issparse() else _byte_range_stage("tar", entry.offset_data, entry.size),
+        )
+        for entry in archive
+        if entry.isfile()
+    ]
+
+
+def _to_datetime(seconds: float) -> datetime | None:
+    try:
+        return datetime.fromtimestamp(seconds, UTC)
+    except (ValueError, OverflowError, OSError):
+        return None
+
+
+def _kind_of(packed: _PackedFile) -> FileKind | None:
+    if (file := packed.open()) is None:
+        return None
+    with file:
+        return detect_file_kind(head=file.read(HEAD_BYTES), tail=b"", size_bytes=packed.size_bytes)
+
+
+@contextmanager
+def _translate_read_errors(name: str, path: Path) -> Iterator[None]:
+    try:
+        yield
+    except IsADirectoryError as error:
+        raise FileUnreadable(
+            "the path is a directory",
+            subject=name,
+            next_step=f"If this is the data directory of a stopped member, specify {path}/member/snap/db.",
+        ) from error
+    except OSError as error:
+        raise FileUnreadable(
+            f"cannot read the file: {error.strerror or error}",
+            subject=name,
+            next_step=hint(
+                "Check that the file exists and is readable:",
+                ShellCommand(f"ls -l {shlex.quote(str(path))}"),
+                "To inspect a snapshot in the store instead, run:",
+                ShellCommand("etcd-dr snapshot show ID"),
+            ),
+        ) from error
+
+
+@dataclass(frozen=True, slots=True)
+class _Unwrapper:
+    """Identifies and decodes the layers of one file."""
+
+    name: str
+    dependencies: UnwrapDependencies
+    limit_bytes: int
+
+    def identify(self, path: Path) -> tuple[FileKind, int, datetime]:
+        with _translate_read_errors(self.name, path):
+            mode = path.stat().st_mode
+            # Opening a pipe would block until a writer connects.
+            if not (stat.S_ISREG(mode) or stat.S_ISDIR(mode)):
+                raise FileUnreadable(
+                    "the path is not a regular file",
+                    subject=self.name,
+                    next_step=hint("Save the data to a regular file first:", ShellCommand("cat PIPE > FILE")),
+                )
+        with _translate_read_errors(self.name, path), path.open("rb") as file:
+            file_stat = os.fstat(file.fileno())
+            head = file.read(HEAD_BYTES)
+            file.seek(max(0, file_stat.st_size - TAIL_BYTES))
+            kind = detect_file_kind(head=head, tail=file.read(TAIL_BYTES), size_bytes=file_stat.st_size)
+            if kind.is_database and boltdb.padded_end(path) is not None:
+                kind = FileKind(FileFormat.PADDED, "an etcd snapshot with trailing padding")
+            return kind, file_stat.st_size, datetime.fromtimestamp(file_stat.st_mtime, UTC)
+
+    def decode_layer(self, path: Path, kind: FileKind, scratch: ScratchFile) -> _PackedFile:
+        """Decode one layer into `scratch`, and return the layer's metadata about the inner file."""
+        layer = kind.format
+        if layer in (FileFormat.ZIP, FileFormat.TAR):
+            return self._unpack(path, layer, scratch)
+        if layer in (FileFormat.PADDED, FileFormat.FRAMED):
+            data_end = boltdb.padded_end(path) if layer is FileFormat.PADDED else kind.end
+            end = path.stat().st_size if data_end is None else data_end
+            self._copy_range(path, kind.start, end, scratch)
+            return _PackedFile(stage=_byte_range_stage(layer.value, kind.start, end - kind.start))
+        with self.dependencies.context.phase(f"decoding {layer.value}", total_bytes=path.stat().st_size):
+            self.dependencies.decoder.decode(
+                read_chunks(path, name=self.name, context=self.dependencies.context),
+                scratch.append,
+                stages=(StageFacts(name=layer.value),),
+                subject=self.name,
+                limit_bytes=self.limit_bytes,
+            )
+        packed = _gzip_header(path) if layer is FileFormat.GZIP else _PackedFile()
+        return replace(packed, stage=StageFacts(name=layer.value))
+
+    def _copy_range(self, path: Path, start: int, end: int, scratch: ScratchFile) -> None:
+        offset = 0
+        with self.dependencies.context.phase("removing extra bytes", total_bytes=path.stat().st_size):
+            for chunk in read_chunks(path, name=self.name, context=self.dependencies.context):
+                scratch.append(chunk[max(0, start - offset) : max(0, end - offset)])
+                offset += len(chunk)
+
+    def _unpack(self, path: Path, layer: FileFormat, scratch: ScratchFile) -> _PackedFile:
+        kind = f"{layer.value} archive"
+        try:
+            with _translate_read_errors(self.name, path), ExitStack() as stack:
+                if layer is FileFormat.ZIP:
+                    files = _zip_entries(stack.enter_context(zipfile.ZipFile(path)), path)
+                else:
+                    files = _tar_entries(stack.enter_context(tarfile.open(path, "r:")))
+                packed = self._choose_entry(files, layer)
+                if (file := packed.open()) is None:
+                    raise UnsupportedFormat(
+                        f"the {kind} "
+                        f"{'is encrypted' if packed.is_encrypted else 'uses an unsupported compression method'}",
+                        subject=self.name,
+                        next_step=hint(
+                            "Extract the archive with another program, then specify the database file:",
+                            ShellCommand("7z x FILE"),
+                        ),
+                        context={"is_encrypted": True} if packed.is_encrypted else None,
+                    )
+                with self.dependencies.context.phase(f"decoding {layer.value}", total_bytes=packed.size_bytes), file:
+                    # The reader stops at the declared size, and checks the CRC-32 of a zip entry.
+                    for chunk in self.dependencies.context.track_chunks(_chunks(file)):
+                        scratch.append(chunk)
+        except (zipfile.BadZipFile, tarfile.TarError, zlib.error, EOFError, NotImplementedError) as error:
+            raise SnapshotDamaged(
+                f"the {kind} is corrupt: {error}",
+                subject=self.name,
+                next_step="Download or copy the file from its source again, and compare the file sizes.",
+            ) from error
+        return packed
+
+    def _choose_entry(self, files: Sequence[_PackedFile], layer: FileFormat) -> _PackedFile:
+        """Return the archive's only file, or else its only database, or else the only file that could contain one."""
+        chosen = files
+        if 1 < len(files) <= _MAX_ARCHIVE_FILES:
+            kinds = [(entry, _kind_of(entry)) for entry in files]
+            databases = [entry for entry, kind in kinds if kind is not None and kind.is_database]
+            chosen = databases or [entry for entry, kind in kinds if kind is not None and kind.is_layer]
+        if len(chosen) != 1:
+            raise UnsupportedFormat(
+                f"the {layer.value} archive contains {format_count(len(files), 'file')}, but must contain exactly one etcd "
+                "database",
+                subject=self.name,
+                next_step=hint(
+                    "Extract the archive, then specify the database file:",
+                    ShellCommand("unzip FILE" if layer is FileFormat.ZIP else "tar --extract --file FILE"),
+                ),
+            )
+        if chosen[0].size_bytes > self.limit_bytes:
+            raise SnapshotDamaged(
+                f"the archive declares an extracted size of {chosen[0].size_bytes} bytes, which exceeds the limit of "
+                f"{self.limit_bytes} bytes",
+                subject=self.name,
+                next_step="Do not trust this file. An etcd database is a few GB at most.",
+                context={"limit_bytes": self.limit_bytes},
+            )
+        return chosen[0]
+
+    def not_a_database(self, facts: ParsedBackupName, kind: FileKind, layers: list[str]) -> UnsupportedFormat:
+        inside = f" (inside {', '.join(layers)})" if layers else ""
+        if facts.unusable_reason:
+            return UnsupportedFormat(
+                f"the file is {facts.unusable_reason}{inside}", subject=self.name, next_step=facts.advice
+            )
+        may_be_snapshot = kind.content in (
+            BackupContent.ENCRYPTED,
+            BackupContent.UNSUPPORTED,
+            BackupContent.UNDECODABLE,
+            BackupContent.BINARY,
+        )
+        problem = "cannot read the file as an etcd snapshot" if may_be_snapshot else "the file is not an etcd snapshot"
+        return UnsupportedFormat(
+            f"{problem}: it is {kind.description}{inside}",
+            subject=self.name,
+            next_step=kind.advice,
+            context={"is_encrypted": True} if kind.is_encrypted else None,
+        )
+
+
+def inspect_file(
+    path: Path,
+    *,
+    dependencies: UnwrapDependencies,
+    limit_bytes: int = MAX_PLAIN_BYTES,
+    with_hash_kv: bool = True,
+    with_usage: bool | None = False,
+    check_trailer: bool | None = True,
+) -> InspectedFile:
+    """Unwrap a database file and examine it.
+
+    Damage to the database is reported in the result, while errors from `unwrap_file` propagate. `check_trailer`
+    verifies the SHA-256 checksum, which `etcdutl snapshot status` does not do. If it is None, the checksum is verified
+    only for small files. See `boltdb.examine` for `with_usage`.
+    """
+    with unwrap_file(path, name=str(path), dependencies=dependencies, limit_bytes=limit_bytes) as plain:
+        examination = boltdb.examine(
+            plain.path,
+            with_hash_kv=with_hash_kv,
+            with_usage=with_usage,
+            check_trailer=check_trailer,
+            stop=dependencies.context.raise_if_cancelled,
+        )
+        if plain.kind.format is FileFormat.TRUNCATED_DATABASE:
+            # A truncated file counts as damaged even if all pages are present and only the checksum is incomplete.
+            truncation = Damage("file.cut", "end of file", f"the file is {plain.kind.description}")
+            examination = replace(examination, findings=(*examination.findings, truncation))
+        padding = check_padding(plain.stages, str(path)) if examination.is_intact else None
+        return InspectedFile(
+            path=path,
+            kind=plain.kind,
+            layers=plain.layers,
+            plain_bytes=plain.size_bytes,
+            examination=examination,
+            warnings=() if padding is None else (padding,),
+        )

@@ -1,0 +1,224 @@
+"""Derives the settings for evaluating a cluster's snapshots, drills and objectives from its configuration and store.
+
+The commands and the operator share these functions so that their results agree. The evaluation itself is in
+`domain/snapshots/evaluation.py` and `domain/readiness/objectives.py`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+
+from etcd_dr.config.target import Target
+from etcd_dr.domain.changes.recording import ChangeLogStatus, RecordingSettings, change_log_status
+from etcd_dr.domain.external_backups.ledger import ExternalBackupLedger, estimate_backup_interval
+from etcd_dr.domain.readiness.objectives import Objectives, ObjectivesReport, ScheduleForecast, evaluate_objectives
+from etcd_dr.domain.readiness.report import MonthFacts, ReportSettings
+from etcd_dr.domain.readiness.verdict import ReadinessSettings
+from etcd_dr.domain.retention.lifecycle import LifecycleProblem
+from etcd_dr.domain.retention.policy import RetentionPolicy
+from etcd_dr.domain.snapshots.catalog import Catalog, ClusterMarker
+from etcd_dr.domain.snapshots.schedule import CronSchedule, next_run
+from etcd_dr.domain.thresholds import Thresholds
+from etcd_dr.errors import Failure, StoreError
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.clusters import try_read_marker
+from etcd_dr.workflows.external_backups.store import read_ledger
+from etcd_dr.workflows.snapshots.catalog import read_catalog
+from etcd_dr.workflows.snapshots.lifecycle import check_lifecycle
+
+_MAX_MISSED_REFRESHES = 4  # The catalog is considered stale after this many missed refreshes.
+_MIN_STALE_AGE = timedelta(minutes=2)  # Allows time for a refresh to finish, even if the interval is short.
+_UNKNOWN_POLICY = RetentionPolicy(keep_last=1)
+
+
+def drill_schedule(target: Target, *, cluster: str) -> CronSchedule | None:
+    """Return the operator's drill schedule, or None if drills are not scheduled."""
+    drill = target.drill
+    return None if drill.cron is None else CronSchedule(drill.cron, drill.time_zone, f"{cluster}/drill")
+
+
+def schedule_interval(target: Target, *, now: datetime) -> timedelta | None:
+    """Return the longest time between two scheduled snapshots, or None if there is no schedule."""
+    return target.schedule.for_cluster(target.name or "").longest_gap(now) if target.schedule is not None else None
+
+
+@dataclass(frozen=True, slots=True)
+class ClusterStoreState:
+    """A cluster's configuration and the state of its store at one point in time.
+
+    `ledger` is set only for external backups. `changes` is None if there is no change log and recording is disabled.
+    """
+
+    target: Target
+    now: datetime
+    catalog: Catalog
+    ledger: ExternalBackupLedger | None = None
+    marker: ClusterMarker | None = None
+    marker_failure: Failure | None = None
+    changes: ChangeLogStatus | None = None
+
+    @property
+    def interval(self) -> timedelta | None:
+        """The expected time between snapshots, or None if it is unknown.
+
+        For external backups without a schedule, the interval is estimated from past backups.
+        """
+        scheduled = schedule_interval(self.target, now=self.now)
+        if scheduled is not None or self.target.watch is None:
+            return scheduled
+        return estimate_backup_interval(self.catalog, self.ledger)
+
+    @property
+    def next_start_at(self) -> datetime | None:
+        """The time when the next snapshot is due according to the schedule or the estimated interval, if known."""
+        last = self.catalog.last_taken_at(now=self.now)
+        interval = self.interval
+        if self.target.schedule is not None:
+            schedule = self.target.schedule.for_cluster(self.catalog.cluster)
+            return next_run(schedule, newest_taken_at=last, now=self.now).start_at
+        return max(last + interval, self.now) if last is not None and interval is not None else None
+
+    def objectives(self) -> ObjectivesReport:
+        """Evaluate the recovery objectives.
+
+        Failed attempts are not considered, because only the operator tracks them.
+        """
+        target = self.target
+        ledger = self.ledger
+        gap = self.interval
+        jitter = target.schedule.jitter if target.schedule is not None else timedelta(0)
+        outlook = ScheduleForecast(
+            self.next_start_at, gap + jitter if gap else None, is_external=target.watch is not None
+        )
+        created_at = self.marker.created_at if self.marker is not None else None
+        return evaluate_objectives(
+            self.catalog,
+            objectives_of(target),
+            now=self.now,
+            outlook=outlook,
+            policy=removal_policy(target),
+            monitored_since=ledger.looking_since if ledger is not None else created_at,
+            complete_since=ledger.complete_since if ledger is not None else None,
+            changes=self.changes,
+        )
+
+
+def read_store(target: Target, archive: Archive, *, with_recoveries: bool = False) -> ClusterStoreState:
+    """Read a cluster's catalog, marker, ledger and change log. Raises StoreError."""
+    catalog = read_catalog(archive, with_recoveries=with_recoveries)
+    marker, failure = try_read_marker(archive)
+    ledger = read_ledger(archive) if target.watch is not None else None
+    now = archive.context.clock.now()
+    changes = read_change_log_status(target, catalog, archive, now=now)
+    return ClusterStoreState(target, now, catalog, ledger, marker, failure, changes)
+
+
+def lifecycle_problems(target: Target, archive: Archive, catalog: Catalog) -> tuple[LifecycleProblem, ...]:
+    """Return the conflicts between the bucket's lifecycle rules and the cluster's retention policy.
+
+    Without a schedule and a policy, as with only `--store`, it is unknown how long snapshots should be kept.
+    """
+    policy = target.retention.policy
+    if target.watch is not None or (target.schedule is None and policy.is_empty):
+        return ()
+    return check_lifecycle(
+        archive,
+        policy,
+        target.changes,
+        interval=schedule_interval(target, now=archive.context.clock.now()),
+        has_pins=any(snapshot.is_pinned for snapshot in catalog.snapshots),
+    )
+
+
+def drill_max_age(target: Target, *, now: datetime) -> timedelta | None:
+    """Return the maximum age of the last successful drill, or None if there is no limit.
+
+    If drills are scheduled, the default is twice the schedule's interval, which tolerates one failed drill.
+    """
+    schedule = drill_schedule(target, cluster=target.name or "")
+    return target.drill.max_age or (2 * schedule.longest_gap(now) if schedule is not None else None)
+
+
+def readiness_settings(
+    target: Target, *, now: datetime, reading_interval: timedelta = timedelta(minutes=5)
+) -> ReadinessSettings:
+    """Return a cluster's readiness settings. `reading_interval` is the time between catalog refreshes."""
+    return ReadinessSettings(
+        platform=target.control_plane.platform if target.control_plane is not None else target.platform,
+        drill_max_age=drill_max_age(target, now=now),
+        thresholds=Thresholds().with_overrides(target.health.thresholds),
+        rto_objective=target.objectives.rto,
+        rpo_objective=target.objectives.rpo,
+        keeps_companions=target.companions.is_enabled,
+        trusts_signers=target.trust is not None and target.trust.has_signers,
+        mass_deletion_hold=target.tripwire.hold,
+        reading_max_age=max(_MAX_MISSED_REFRESHES * reading_interval, _MIN_STALE_AGE),
+        is_external=target.watch is not None,
+        server=target.server,
+        changes=recording_settings(target),
+    )
+
+
+def recording_settings(target: Target) -> RecordingSettings:
+    changes = target.changes
+    return RecordingSettings(changes.enabled, changes.interval, changes.keep, changes.max_waiting_bytes)
+
+
+def can_enable_recording(target: Target) -> bool:
+    """Return whether change recording is disabled but could be enabled.
+
+    Recording requires direct access to etcd, because the Talos machine API does not stream changes.
+    """
+    return not target.changes.enabled and target.watch is None and target.etcd is not None
+
+
+def read_change_log_status(
+    target: Target, catalog: Catalog, archive: Archive, *, now: datetime
+) -> ChangeLogStatus | None:
+    """Return the status of the change log, or None if there is no log and recording is disabled.
+
+    The log is listed even if recording is not configured, because a workstation's configuration often omits it. A
+    listing error is reported in the status instead of raised, because the snapshots remain usable.
+    """
+    if target.watch is not None:
+        return None
+    log = None
+    listing_failure = None
+    try:
+        log = read_change_log(archive)
+    except StoreError as error:
+        listing_failure = Failure.of(error)
+    return change_log_status(
+        log, catalog, recording_settings(target), observed_at=now, now=now, listing_failure=listing_failure
+    )
+
+
+def objectives_of(target: Target) -> Objectives:
+    """Return the cluster's configured recovery objectives (RPO and RTO)."""
+    return Objectives(**dict(target.objectives))
+
+
+def removal_policy(target: Target) -> RetentionPolicy:
+    """Return the policy that determines which snapshots may have been deleted.
+
+    The retention of external backups is unknown, so only the newest backup is assumed to be kept.
+    """
+    return _UNKNOWN_POLICY if target.watch is not None else target.retention.policy
+
+
+def report_settings(target: Target, facts: MonthFacts, *, is_configured: bool) -> ReportSettings:
+    """Return the settings for a monthly report.
+
+    If the configuration does not describe this cluster (`is_configured` is false), its retention policy is unknown, and
+    only the newest snapshot is assumed to be kept.
+    """
+    thresholds = Thresholds().with_overrides(target.health.thresholds)
+    interval = ClusterStoreState(target, facts.now, facts.catalog, facts.external_backups).interval
+    return ReportSettings(
+        objectives=objectives_of(target),
+        policy=removal_policy(target) if is_configured else _UNKNOWN_POLICY,
+        changes=recording_settings(target),
+        max_snapshot_age=interval * thresholds.snapshot_stale_warning_intervals if interval else timedelta(days=1),
+    )

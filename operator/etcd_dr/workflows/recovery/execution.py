@@ -1,0 +1,401 @@
+"""The state that recovery steps share: the plan, the dependencies, the timeouts and the results of earlier steps.
+
+- The steps of a phase run concurrently, so the results of other steps are always read from the journal.
+- Transfer timeouts grow with the amount of data, so that they do not limit the database size.
+- A leader election can interrupt a request that has already taken effect. A retried action must first check the current
+  state.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from collections.abc import Callable, Container, Iterator
+from contextlib import AbstractContextManager, closing, contextmanager
+from dataclasses import dataclass, field, replace
+from pathlib import Path
+from typing import Protocol, TypeVar
+
+from etcd_dr.domain.cluster import parse_etcd_id
+from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.nodes.platforms import get_platform
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.journal import StepFacts
+from etcd_dr.domain.recovery.plan import Plan
+from etcd_dr.domain.recovery.steps import ManualStep
+from etcd_dr.domain.snapshots.limits import SnapshotLimits
+from etcd_dr.errors import (
+    AccessDenied,
+    Cancelled,
+    EtcdDrError,
+    EtcdError,
+    MemberTimeout,
+    MemberUnreachable,
+    RecoveryError,
+    TlsRefused,
+    UsageError,
+)
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.context import Context, Pause
+from etcd_dr.ports.control_plane import ControlPlane, Node, TalosAdmin, TalosFleet
+from etcd_dr.ports.etcd import AdminConnector, EtcdAdmin, EtcdConnector, EtcdMember
+from etcd_dr.ports.files import FileSink, JournalStore, PartialFile, Workspace, Workspaces, atomic_file
+from etcd_dr.ports.kubernetes import ApiAccess, ApiServer
+from etcd_dr.ports.programs import Restorer
+from etcd_dr.ports.volumes import Volumes
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.journal.store import JournalRecorder
+from etcd_dr.workflows.snapshots.commit import StoreCheckDependencies
+from etcd_dr.workflows.snapshots.take import TakeSnapshotDependencies
+
+_GIB = 1 << 30
+_RETRY_SECONDS = 30.0
+"""The default time limit for retries.
+
+An election takes a few seconds, and etcd rejects membership changes until all members have been connected for 5 seconds
+(HealthInterval in server.go).
+"""
+
+ResultT = TypeVar("ResultT")
+
+
+class RecoveryStepDependencies(TakeSnapshotDependencies, StoreCheckDependencies, Protocol):
+    """Dependencies for the recovery steps that take, download or restore snapshots."""
+
+    @property
+    def files(self) -> FileSink: ...
+
+    @property
+    def restorer(self) -> Restorer: ...
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryLimits:
+    """The timeouts, in seconds, and the concurrency limit of a recovery."""
+
+    call_deadline: float = 5.0
+    """The timeout for a small read request to a member."""
+    change_deadline: float = 30.0
+    """The timeout for changing a member, an alarm or a key."""
+    node_deadline: float = 120.0
+    """The timeout for a short node operation, such as fencing, stopping or starting etcd, or renaming a file."""
+    reboot_deadline: float = 1200.0
+    """How long to wait for a Talos node to respond after a reset or reboot."""
+    stall_deadline: float = 60.0
+    """How long a download from a Talos node may go without receiving data."""
+    poll_interval_seconds: float = 0.25
+    parallel_steps: int = 8
+    """The maximum number of steps in a phase that run concurrently."""
+    snapshot: SnapshotLimits = field(default_factory=SnapshotLimits)
+
+    def defragment_deadline(self, size_bytes: int) -> float:
+        """Return the timeout for defragmenting a database of the given size."""
+        return self.change_deadline + 120.0 * (1 + size_bytes / _GIB)
+
+    def copy_deadline(self, count_bytes: int = 8 * _GIB) -> float:
+        """Return the timeout for a transfer to or from a node: 10 minutes, plus 10 minutes per GiB."""
+        return 600.0 * (1 + count_bytes / _GIB)
+
+
+TALOS_LIMITS = RecoveryLimits(call_deadline=10.0, poll_interval_seconds=1.0)
+"""The minimum timeouts on Talos, based on measurements of a healthy node plus a margin."""
+
+
+def talos_recovery_limits(*, request_seconds: float, reboot_seconds: float, snapshot: SnapshotLimits) -> RecoveryLimits:
+    """Return the recovery timeouts for Talos. Configured request timeouts are raised to at least `TALOS_LIMITS`.
+
+    These timeouts do not cover operations that Talos times itself, such as joining or promoting a member.
+    """
+    minimum = TALOS_LIMITS
+    return replace(
+        minimum,
+        call_deadline=max(minimum.call_deadline, request_seconds),
+        change_deadline=max(minimum.change_deadline, 3 * request_seconds),
+        reboot_deadline=reboot_seconds,
+        stall_deadline=max(minimum.stall_deadline, snapshot.stall_deadline),
+        snapshot=snapshot,
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryPorts:
+    """The external systems that a running recovery uses.
+
+    Attributes:
+        etcd: The etcd API, which is optional on Talos.
+        control_plane: Controls the nodes, unless `talos` does.
+        kubernetes: Connects to a node's kube-apiserver. If it is None, Kubernetes is not queried.
+        volumes: Opens the StatefulSet's volumes. It is None unless the members run in pods.
+        confirm_manual_step: Shows a manual step and returns whether the user has completed it. It is None if the
+            recovery is not interactive.
+        has_store: Whether a store is configured for reading snapshots.
+        without_store: Disables writes to the store. The recovery then cannot lock out other recoveries, and cannot be
+            resumed from another machine.
+    """
+
+    tools: RecoveryStepDependencies
+    etcd: AdminConnector | None
+    pause: Pause
+    journal: JournalStore
+    work_places: Workspaces
+    control_plane: ControlPlane | None = None
+    talos: TalosFleet | None = None
+    kubernetes: Callable[[ApiAccess], ApiServer] | None = None
+    volumes: Callable[[], Volumes] | None = None
+    confirm_manual_step: Callable[[ManualStep], bool] | None = None
+    has_store: bool = True
+    without_store: bool = False
+    limits: RecoveryLimits = field(default_factory=RecoveryLimits)
+
+    @property
+    def context(self) -> Context:
+        return self.tools.context
+
+    @property
+    def connector(self) -> EtcdConnector:
+        """The connector to the members. On Talos, it uses the machine API."""
+        return self.tools.connector if self.talos is not None or self.etcd is None else self.etcd
+
+    @property
+    def shared_archive(self) -> Archive | None:
+        """The archive for the lock, the cluster marker and new snapshots, or None if nothing is written to a store."""
+        return self.tools.archive if self.has_store and not self.without_store else None
+
+
+class ConditionNotMet(Exception):
+    """Raised to make `RecoveryExecution.retry` try again. The message describes the unmet condition."""
+
+
+class SharedRestore:
+    """Shares the work of restoring and verifying the database among concurrent steps.
+
+    All members of a new cluster start with identical databases. Restoring and verifying each one separately would take
+    most of the recovery time. Failed verifications are not cached.
+    """
+
+    def __init__(self) -> None:
+        self._mutex = threading.Lock()
+        self._verified: list[tuple[Path, StepFacts]] = []
+        self._restore_lock = threading.Lock()
+        self._restored: Path | None = None
+        self._has_failed = False
+
+    def restore(self, restore: Callable[[Path | None], Path]) -> None:
+        """Call `restore` with the path of the first restored database, or with None if this is the first call.
+
+        `restore` must return the path of its database. Later callers wait for the first one, and raise Cancelled if it
+        failed, so that the cause is reported only once. The next run tries the restore again.
+        """
+        with self._restore_lock:
+            if self._has_failed:
+                raise Cancelled(
+                    "skipped this member's data directory because the database restore failed for another member"
+                )
+            if self._restored is None:
+                self._has_failed = True
+                self._restored = restore(None)
+                self._has_failed = False
+                return
+        restore(self._restored)
+
+    def verify_once(self, path: Path, workspace: Workspace, verify: Callable[[], StepFacts]) -> StepFacts:
+        """Verify a file, or return the cached result for a file with identical content.
+
+        Other callers wait while a verification is running.
+        """
+        compared_count = 0
+        while True:
+            with self._mutex:
+                candidates = self._verified[compared_count:]
+                if not candidates:
+                    result = verify()
+                    self._verified.append((path, result))
+                    return dict(result)
+            for other, facts in candidates:  # outside the lock, so that steps can compare files concurrently
+                if workspace.have_same_contents(path, other):
+                    return dict(facts)
+            compared_count += len(candidates)
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryExecution:
+    """A single run of a recovery plan, with its local working directory."""
+
+    plan: Plan
+    ports: RecoveryPorts
+    workspace: Workspace
+    recorder: JournalRecorder
+    shared_restore: SharedRestore = field(default_factory=SharedRestore)
+
+    @property
+    def recovery_id(self) -> str:
+        return self.plan.recovery_id
+
+    def archive(self) -> Archive:
+        """Return the cluster's snapshot archive. Raises RecoveryError if the recovery has no store."""
+        if not self.ports.has_store:
+            raise RecoveryError(
+                "this step requires the store, but the recovery is running without a store", subject=self.recovery_id
+            )
+        return self.ports.tools.archive
+
+    @property
+    def context(self) -> Context:
+        return self.ports.context
+
+    @property
+    def limits(self) -> RecoveryLimits:
+        return self.ports.limits
+
+    def facts_of(self, *kinds: str, node: str = "", member: str = "") -> StepFacts | None:
+        """Return the results of the last completed step of the given kinds, or None if there is no such step.
+
+        Steps that were undone are ignored.
+        """
+        progress = self.recorder.progress
+        for step in reversed(self.plan.steps):
+            matches = node in ("", step.node) and member in ("", getattr(step, "member", ""))
+            if step.kind in kinds and matches and step.id in progress.done:
+                return progress.facts.get(step.id, {})
+        return None
+
+    # Nodes and members
+
+    def node(self, name: str) -> Node:
+        """Return the node with the given name. Raises UsageError if it is not configured."""
+        nodes = self.ports.control_plane.nodes if self.ports.control_plane is not None else ()
+        for node in nodes:
+            if node.name == name:
+                return node
+        raise UsageError(
+            "the node is not in the configuration (configured nodes: "
+            f"{', '.join(node.name for node in nodes) or 'none'})",
+            subject=f"node {name}",
+            next_step="The plan was created with a different configuration. Specify the original configuration with "
+            "--config FILE, then resume the recovery.",
+        )
+
+    @contextmanager
+    def talos(self, name: str) -> Iterator[TalosAdmin]:
+        """Yield a lazy connection to a Talos node. Raises UsageError if Talos is not configured."""
+        if self.ports.talos is None:
+            raise UsageError(
+                "the plan is for Talos, but the configuration does not specify how to connect to Talos",
+                subject=f"recovery {self.recovery_id}",
+                next_step="Resume with the configuration that was used to create the plan, or specify --talosconfig "
+                "FILE --nodes IP,IP,IP.",
+            )
+        with closing(self.ports.talos.open(name)) as node:
+            yield node
+
+    @contextmanager
+    def member(self, endpoint: str) -> Iterator[EtcdMember]:
+        with closing(self.ports.connector.connect(endpoint)) as connection:
+            yield connection
+
+    @contextmanager
+    def admin(self, endpoint: str) -> Iterator[EtcdAdmin]:
+        """Yield a connection that can modify the cluster. Raises UsageError if the etcd API is not configured."""
+        if self.ports.etcd is None:
+            raise UsageError(
+                "this step requires the etcd API, but no etcd client certificates are configured",
+                subject=endpoint,
+                next_step="Set etcd.endpoints, etcd.cacert, etcd.cert and etcd.key in the configuration, then "
+                "resume the recovery.",
+            )
+        with closing(self.ports.etcd.connect_admin(endpoint)) as connection:
+            yield connection
+
+    def using_etcd_api(self) -> RecoveryExecution | None:
+        """Return an execution that reaches the members through the etcd API, or None if only Talos is configured."""
+        if self.ports.talos is None:
+            return self
+        if self.ports.etcd is None:
+            return None
+        return replace(self, ports=replace(self.ports, talos=None))
+
+    @property
+    def cluster_id(self) -> int | None:
+        """The ID of the cluster that the recovery creates, or of the existing cluster if it creates none."""
+        if get_platform(self.plan.platform).has_machine_api:
+            return None  # Talos does not report etcd's cluster ID
+        if (
+            self.plan.method is RecoveryMethod.RESERVE
+        ):  # The assessed cluster may have been bootstrapped again with a different ID.
+            return parse_etcd_id(str((self.facts_of("await-cluster") or {}).get("cluster_id") or ""))
+        expected = self.plan.expected
+        return parse_etcd_id(expected.cluster_id if expected is not None else self.plan.facts.cluster_id)
+
+    # Retries, files and events
+
+    def retry(
+        self, action: Callable[[], ResultT], *, retryable_reasons: Container[str] = (), seconds: float = _RETRY_SECONDS
+    ) -> ResultT:
+        """Call `action` until it succeeds, for up to `seconds` after the first failure.
+
+        The action is retried if it raises `ConditionNotMet`, if a member does not respond, or if etcd rejects it for
+        one of the `retryable_reasons`. Talos does not forward the reason, so every rejection is retried on Talos.
+
+        Raises MemberTimeout with the last problem if the time runs out. AccessDenied, TlsRefused and errors other than
+        EtcdError propagate immediately.
+        """
+        clock = self.context.clock
+        deadline = float("inf")
+        while True:
+            try:
+                return action()
+            except (AccessDenied, TlsRefused):
+                raise
+            except ConditionNotMet as missing:
+                problem = str(missing)
+            except EtcdError as error:
+                is_transient = isinstance(error, MemberTimeout | MemberUnreachable) or self.ports.talos is not None
+                if not is_transient and error.context.get("reason") not in retryable_reasons:
+                    raise
+                problem = f"{error.subject}: {error.message}" if error.subject else error.message
+            deadline = min(deadline, clock.monotonic() + seconds)
+            if clock.monotonic() >= deadline:
+                next_step = (
+                    hint("Check the members:", ShellCommand("etcd-dr health"))
+                    if self.ports.talos is None
+                    else hint("Check the nodes:", ShellCommand("etcd-dr doctor"))
+                )
+                raise MemberTimeout(
+                    f"{problem} (waited {seconds:.0f} s)",
+                    subject=self.plan.cluster,
+                    next_step=next_step,
+                    context={"reason": "deadline"},
+                )
+            self.ports.pause(self.limits.poll_interval_seconds)
+
+    def new_file(self, path: Path) -> AbstractContextManager[PartialFile]:
+        """Open a temporary file that is renamed to `path` on success and removed on failure."""
+        return atomic_file(self.ports.tools.files, path, overwrite=True)
+
+    def save(self, path: Path, send: Callable[[Callable[[bytes], object]], object]) -> tuple[Digest, int]:
+        """Write the blocks that `send` produces to a new file, and return the file's digest and size."""
+        sha256 = hashlib.sha256()
+        count_bytes = 0
+        with self.new_file(path) as part:
+
+            def write(block: bytes) -> None:
+                nonlocal count_bytes
+                sha256.update(block)
+                part.write(block)
+                count_bytes += len(block)
+                self.context.progress.advance(len(block))
+
+            send(write)
+        return Digest.of_sha256(sha256.digest()), count_bytes
+
+    def warn(self, event: str, *, node: str, error: EtcdDrError) -> None:
+        """Log a warning about an error that does not stop the recovery."""
+        self.context.events.emit(
+            event,
+            level="warning",
+            cluster=self.plan.cluster,
+            recovery=self.recovery_id,
+            node=node,
+            error_code=error.code,
+            reason=error.message,
+        )

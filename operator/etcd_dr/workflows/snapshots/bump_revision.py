@@ -1,0 +1,228 @@
+"""Writes a snapshot whose revision is already bumped, because k3s, RKE2, k0s and Talos do not bump it on restore.
+
+Without a bump, the restored cluster reuses revisions. A controller then misses every change until the cluster passes
+the last revision that the controller has seen.
+
+1. Check for an etcd tool that can bump the revision, and for enough disk space.
+2. Download the database and restore it as a single-member cluster, with the bump that a recovery would use.
+3. Check that the revision is bumped, that older revisions are compacted, and that HashKV has the value predicted from
+   the source. This shows that the keys are unchanged.
+4. Write the database followed by its SHA-256 checksum, which is etcd's snapshot format.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Protocol
+
+from etcd_dr import boltdb
+from etcd_dr.boltdb.examination import bumped_hash_kv
+from etcd_dr.domain.changes.change_log import RestorePoint
+from etcd_dr.domain.database import MEMBER_DATABASE_PATH, DatabaseStatus
+from etcd_dr.domain.digest import Digest
+from etcd_dr.domain.etcd_version import EtcdVersion
+from etcd_dr.domain.recovery.versions import server_version
+from etcd_dr.domain.snapshots.revision_bump import bump_for, highest_logged
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.domain.snapshots.verification import drill_disk_space_bytes
+from etcd_dr.errors import SnapshotDamaged
+from etcd_dr.hints import ShellCommand, hint
+from etcd_dr.ports.codec import Decoder
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.files import FileSink, ScratchDirectories, atomic_file
+from etcd_dr.ports.programs import MemberRestoreRequest, Restorer
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.changes.build import RestorePointFile, estimate_database_bytes, fetch_restore_point
+from etcd_dr.workflows.changes.read import read_change_log
+from etcd_dr.workflows.transfer import fetch_snapshot
+
+_BLOCK_BYTES = 1 << 20
+_PLACEHOLDER_PEER_URLS = ("http://localhost:2380",)
+"""Required by the restore tool, although the restored member is never started."""
+
+
+class SingleMemberRestoreDependencies(Protocol):
+    """Dependencies for restoring a snapshot as a single-member cluster."""
+
+    @property
+    def context(self) -> Context: ...
+
+    @property
+    def restorer(self) -> Restorer: ...
+
+
+class RevisionBumpDependencies(SingleMemberRestoreDependencies, Protocol):
+    """Dependencies for downloading a snapshot and bumping its revision."""
+
+    @property
+    def archive(self) -> Archive: ...
+
+    @property
+    def decoder(self) -> Decoder: ...
+
+    @property
+    def directories(self) -> ScratchDirectories: ...
+
+    @property
+    def files(self) -> FileSink: ...
+
+
+@dataclass(frozen=True, slots=True)
+class BumpedSnapshotFile:
+    """An unencrypted snapshot file whose last revision was increased by `bump` to `revision`.
+
+    `built` describes the source database if it was built from the change log.
+    """
+
+    path: Path
+    size_bytes: int
+    digest: Digest
+    revision: int
+    bump: int
+    built: RestorePointFile | None
+
+
+def fetch_bumped(
+    restore_point: RestorePoint,
+    destination: Path,
+    *,
+    dependencies: RevisionBumpDependencies,
+    files: FileSink,
+    overwrite: bool = False,
+    known: Sequence[Snapshot] = (),
+) -> BumpedSnapshotFile:
+    """Write the database of a restore point to `destination` with a bumped revision.
+
+    `known` contains all of the cluster's snapshots, oldest first. Raises ToolMissing, ToolFailed or any error of
+    `fetch_restore_point`. A failure leaves no partial file.
+    """
+    server = server_version(restore_point.snapshot.manifest)
+    size_bytes = estimate_database_bytes(restore_point)
+    dependencies.restorer.version_for(server, must_bump=True)  # 1
+    with (
+        atomic_file(files, destination, overwrite=overwrite, expected_bytes=size_bytes) as part,
+        dependencies.directories.open(expected_bytes=drill_disk_space_bytes(size_bytes)) as directory,
+    ):
+        plain = directory / "snapshot.db"
+        data_dir = directory / "raised.etcd"
+        built = _fetch(restore_point, plain, dependencies=dependencies, known=known)  # 2
+        with dependencies.context.phase("bumping the revision"):
+            before = _read_status(plain, dependencies.context, before_bump=True)
+            now = dependencies.context.clock.now()
+            log = read_change_log(dependencies.archive)
+            highest = highest_logged((span.last for span in log.spans), snapshots=known, until=now)
+            bump = bump_for(before.current_revision, highest_seen=highest, snapshots=known, until=now)
+            restore_single_member(
+                plain,
+                data_dir,
+                dependencies=dependencies,
+                server=server,
+                name="default",
+                peer_urls=_PLACEHOLDER_PEER_URLS,
+                bump_revision=bump,
+                checks_trailer=False,  # every page has been checked, and the result is verified separately
+            )
+            plain.unlink()
+            after = _read_status(data_dir / MEMBER_DATABASE_PATH, dependencies.context)  # 3
+        expected = bumped_hash_kv(before.hash_before_bump or 0, last_revision=before.revision, bump=bump)
+        if after.hash_kv != expected:
+            raise SnapshotDamaged(
+                f"the hash (HashKV) after the revision bump is {after.hash_kv}, but {expected} was expected",
+                subject=f"snapshot {restore_point.snapshot.id}",
+                next_step=hint("No file was written. Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
+            )
+        written_bytes = 0
+        sha256 = hashlib.sha256()
+        with dependencies.context.phase("writing", total_bytes=size_bytes):
+            for block in dependencies.context.track_chunks(_with_trailer(data_dir / MEMBER_DATABASE_PATH)):  # 4
+                sha256.update(block)
+                written_bytes += len(block)
+                part.write(block)
+    return BumpedSnapshotFile(
+        destination, written_bytes, Digest.of_sha256(sha256.digest()), expected.revision, bump, built
+    )
+
+
+def restore_single_member(
+    plain: Path,
+    data_dir: Path,
+    *,
+    dependencies: SingleMemberRestoreDependencies,
+    server: EtcdVersion | None,
+    name: str,
+    peer_urls: tuple[str, ...],
+    bump_revision: int = 0,
+    checks_trailer: bool = True,
+) -> None:
+    """Restore an unencrypted snapshot as the only member of a new cluster.
+
+    If the snapshot records an unfinished downgrade to 3.4, the downgrade is canceled by modifying `plain`. Otherwise,
+    etcd 3.5 would not start on the data. Errors from `Restorer.restore` propagate.
+    """
+    downgrade_patch = boltdb.end_of_downgrade(plain)
+    if downgrade_patch is not None:
+        offset, body = downgrade_patch
+        with plain.open("r+b") as file:
+            file.seek(offset)
+            file.write(body)
+    request = MemberRestoreRequest(
+        source=plain,
+        data_dir=data_dir,
+        name=name,
+        peer_urls=peer_urls,
+        initial_cluster={name: peer_urls},
+        token=f"etcd-dr-{name}-{dependencies.context.tokens.token()}",
+        bump_revision=bump_revision,
+        skip_hash_check=not checks_trailer or downgrade_patch is not None,
+    )
+    dependencies.restorer.restore(request, server=server, cancellation=dependencies.context.cancellation)
+
+
+def _fetch(
+    restore_point: RestorePoint, plain: Path, *, dependencies: RevisionBumpDependencies, known: Sequence[Snapshot]
+) -> RestorePointFile | None:
+    if restore_point.segments:
+        archive = dependencies.archive
+        decoder = dependencies.decoder
+        return fetch_restore_point(
+            restore_point, plain, archive=archive, decoder=decoder, files=dependencies.files, known=known
+        )
+    fetch_snapshot(
+        dependencies.archive,
+        restore_point.snapshot.manifest,
+        plain,
+        decoder=dependencies.decoder,
+        files=dependencies.files,
+    )
+    return None
+
+
+def _read_status(database: Path, context: Context, *, before_bump: bool = False) -> DatabaseStatus:
+    examination = boltdb.examine(
+        database,
+        live_keys=False,
+        with_hash_kv=not before_bump,
+        before_bump=before_bump,
+        status_hash=False,
+        stop=context.raise_if_cancelled,
+    )
+    if examination.status is None or not examination.is_intact:
+        detail = f": {examination.errors[0].detail}" if examination.errors else ""
+        raise SnapshotDamaged(
+            f"the database is damaged{detail}",
+            subject="downloaded snapshot" if before_bump else "restored copy of the snapshot",
+            next_step=hint("No file was written. Choose another snapshot:", ShellCommand("etcd-dr snapshot list")),
+        )
+    return examination.status
+
+
+def _with_trailer(database: Path) -> Iterator[bytes]:
+    sha256 = hashlib.sha256()
+    with database.open("rb") as file:
+        while block := file.read(_BLOCK_BYTES):
+            sha256.update(block)
+            yield block
+    yield sha256.digest()

@@ -1,0 +1,282 @@
+"""Reads a cluster's catalog: its snapshots with their verification results, pins and signature status.
+
+One listing finds all objects. Records that are not in the index are then read in parallel, and immutable records are
+cached. An unreadable record does not hide other snapshots. To keep `snapshot list` fast, this module must not import
+numpy or the code that takes snapshots.
+
+If trusted signers are configured, all manifests are checked together, because signed manifests reference earlier ones.
+Anyone with write access could forge an unsigned record. Untrusted snapshots are therefore listed separately
+(`Catalog.unsigned`), and an untrusted verification result cannot mark a trusted snapshot as verified. A failed result
+always counts.
+
+A snapshot has vanished (`Catalog.vanished`) if its manifest is missing or was replaced, and there is no signed removal
+record. The expected snapshots are known from signed manifests, `newest.json` and earlier listings by this process.
+Snapshots signed by a key that is no longer trusted are ignored. The check takes one request for `newest.json` and one
+for each missing snapshot, most of which were pruned. A snapshot that is committed during the listing may be referenced
+but not listed, so its absence is confirmed before it is reported.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+
+from etcd_dr.domain.clock_skew import is_in_future
+from etcd_dr.domain.layout import SnapshotId
+from etcd_dr.domain.signatures import SignatureStatus
+from etcd_dr.domain.snapshots.catalog import (
+    Catalog,
+    RecoveredSnapshot,
+    RemovedSnapshot,
+    VanishedSnapshot,
+    expired_external_backups,
+    oldest_first,
+)
+from etcd_dr.domain.snapshots.manifest import EarlierSnapshot
+from etcd_dr.domain.snapshots.snapshot import Snapshot
+from etcd_dr.errors import (
+    ManifestInvalid,
+    StoreError,
+    StoreUnreachable,
+)
+from etcd_dr.workflows.archive import Archive, RecordReader, read_unreferenced_snapshots
+from etcd_dr.workflows.snapshots.folders import (
+    FolderEntry,
+    FolderReader,
+    SnapshotFolder,
+    list_folders,
+    parse_folder_name,
+    uncommitted_entries,
+)
+from etcd_dr.workflows.snapshots.hidden import with_hidden_snapshots
+from etcd_dr.workflows.snapshots.index import extend_index, find_index_entries
+
+_THIS_PROCESS = "an earlier listing of the store"
+
+
+def read_catalog(
+    archive: Archive,
+    *,
+    newest: int | None = None,
+    with_verifications: bool = True,
+    with_expired: bool = False,
+    with_recoveries: bool = False,
+    with_hidden: bool = True,
+    extends_index: bool = False,
+    choose: Callable[[list[SnapshotFolder]], list[SnapshotFolder]] | None = None,
+) -> Catalog:
+    """Read the catalog of the archive's cluster.
+
+    - `newest` limits the number of snapshots to read, and skips the search for vanished snapshots.
+    - `choose` receives all committed folders in chronological order and returns the folders to read.
+    - `with_verifications=False` omits verification results, so no snapshot counts as verified.
+    - `with_expired` includes external backups that the backup tool has deleted.
+    - `with_recoveries` includes the last recovery from a snapshot.
+    - `with_hidden=False` skips the search for snapshots that are hidden by delete markers.
+    - `extends_index` adds the records to the index, which needs a tenth of the memory and can be stored. Use it in
+      long-running processes.
+
+    Raises StoreError if the store cannot be listed, or returns none of the listed records.
+    """
+    now = archive.context.clock.now()
+    folders, unreadable = list_folders(archive)
+    committed = [folder for folder in folders if folder.manifest is not None]
+    records = RecordReader(archive)
+    reader = FolderReader(records, with_verifications, now)
+    detects_vanished = newest is None and archive.store.signatures.are_required
+    newest_references = read_unreferenced_snapshots(archive) if detects_vanished else ()
+    if extends_index:
+        extend_index(archive, committed, now=now)
+    if choose is not None:
+        chosen = choose(committed)
+    else:
+        chosen = committed if newest is None else _newest_folders(committed, newest, now)
+
+    while True:
+        entries = _read_entries(reader, chosen)
+        references = _SnapshotReferences()
+        references.add(newest_references, referenced_by="newest.json")
+        store_errors = [entry.store_error for entry in entries if entry.store_error]
+        if store_errors and not any(entry.manifest for entry in entries):
+            raise store_errors[0]
+        all_snapshots = oldest_first(_check_signatures(records, entries, references), now=now)
+        snapshots = tuple(snapshot for snapshot in all_snapshots if snapshot.signature.is_acceptable)
+        if (
+            not newest
+            or len(snapshots) >= newest
+            or len(all_snapshots) == len(snapshots)
+            or len(chosen) == len(committed)
+        ):
+            break
+        chosen = committed  # Read all folders, so that untrusted snapshots cannot displace trusted ones.
+    if not with_expired and (expired_ids := {snapshot.id for snapshot in expired_external_backups(snapshots)}):
+        snapshots = tuple(snapshot for snapshot in snapshots if snapshot.id not in expired_ids)
+    catalog = Catalog(
+        cluster=archive.cluster,
+        snapshots=snapshots if newest is None else snapshots[max(0, len(snapshots) - newest) :],
+        unreadable=(*unreadable, *(problem for entry in entries for problem in entry.unreadable)),
+        uncommitted=uncommitted_entries(folders),
+        unsigned=tuple(snapshot for snapshot in all_snapshots if not snapshot.signature.is_acceptable),
+        vanished=_find_vanished(records, references, _manifest_digests(chosen, committed, entries))
+        if detects_vanished
+        else (),
+        recovered=_read_last_recovery(archive) if with_recoveries else None,
+    )
+    return with_hidden_snapshots(archive, catalog, folders) if with_hidden else catalog
+
+
+def _read_entries(reader: FolderReader, folders: list[SnapshotFolder]) -> list[FolderEntry]:
+    """Return an entry for each folder, reading from the store only if the index has none."""
+    indexed = find_index_entries(reader.records.archive, folders, now=reader.now)
+    unindexed = [folder for folder, entry in zip(folders, indexed, strict=True) if not entry]
+    loaded = iter(reader.records.read_all(reader.read, unindexed))
+    if not reader.with_verifications:
+        indexed = [
+            entry._replace(snapshot=entry.snapshot.without_verifications()) if entry and entry.snapshot else None
+            for entry in indexed
+        ]
+    return [entry or next(loaded) for entry in indexed]
+
+
+def _manifest_digests(
+    chosen: list[SnapshotFolder], committed: list[SnapshotFolder], entries: list[FolderEntry]
+) -> dict[str, str | None]:
+    """Return the digest of each listed manifest by snapshot ID.
+
+    The digest is empty if the manifest is invalid or was deleted, and None if its content is unknown.
+    """
+    digests: dict[str, str | None] = dict.fromkeys(folder.name for folder in committed)
+    for folder, entry in zip(chosen, entries, strict=True):
+        if not entry.is_manifest_unknown:
+            digests[folder.name] = entry.manifest.digest if entry.manifest else entry.digest
+    return digests
+
+
+def _newest_folders(folders: list[SnapshotFolder], count: int, now: datetime) -> list[SnapshotFolder]:
+    """Return the folders that may contain the newest `count` snapshots.
+
+    Folders with the same timestamp as the oldest selected folder, or with a future timestamp, are also included. Their
+    order can be determined only from their manifests.
+    """
+    past_folders = [folder for folder in folders if not is_in_future(folder.snapshot_id.taken_at, now=now)]
+    if not 0 < count < len(past_folders):
+        return folders if count else []
+    since = past_folders[-count].snapshot_id.taken_at
+    return [folder for folder in folders if folder.snapshot_id.taken_at >= since]
+
+
+def _check_signatures(
+    records: RecordReader, entries: list[FolderEntry], references: _SnapshotReferences
+) -> Iterator[Snapshot]:
+    """Yield the snapshots with their signature status, newest first.
+
+    The earlier snapshots that each signed manifest references are added to `references`.
+    """
+    for entry in reversed(entries):
+        manifest = entry.manifest
+        snapshot = entry.snapshot
+        if snapshot is None:
+            continue
+        if manifest is not None:
+            signature = manifest.check_signature(references.keys)
+            if not signature.is_acceptable and entry.attestation is not None:
+                signature = entry.attestation.signature_for(manifest)
+            verifications = snapshot.verifications
+            if signature.is_acceptable:  # An untrusted snapshot keeps all results so that the user can review them.
+                verifications = tuple(
+                    verification
+                    for verification in verifications
+                    if not (verification.passed and id(verification) in entry.unsigned_verification_ids)
+                )
+            snapshot = replace(snapshot.with_records(verifications=verifications), signature=signature)
+        if snapshot.signature.status is SignatureStatus.SIGNED:
+            summary = snapshot.summary
+            digest = entry.digest if manifest is None else manifest.digest
+            if not snapshot.signature.is_attested:
+                references.add(summary.previous or (), referenced_by=summary.id)
+            records.archive.cache.signed[summary.id] = digest, snapshot.signature.key
+        yield snapshot
+
+
+def _read_last_recovery(archive: Archive) -> RecoveredSnapshot | None:
+    # These imports load the recovery models, which `snapshot list` does not need.
+    from etcd_dr.workflows.journal.status import last_restored_snapshot  # noqa: PLC0415
+    from etcd_dr.workflows.journal.store import StoreJournal  # noqa: PLC0415
+
+    with suppress(StoreError):  # The credentials may grant access only to the snapshots.
+        return last_restored_snapshot(StoreJournal(archive))
+    return None
+
+
+@dataclass(slots=True)
+class _SnapshotReferences:
+    """The snapshots that signed records refer to."""
+
+    keys: dict[str, str] = field(default_factory=dict)
+    """The signing key of each referenced manifest, by digest."""
+    by_id: dict[str, tuple[str, str, str]] = field(default_factory=dict)
+    """The manifest digest, the signing key and the source of the reference, by snapshot ID."""
+
+    def add(self, earlier: Iterable[EarlierSnapshot], *, referenced_by: str) -> None:
+        for reference in earlier:
+            self.keys[reference.digest] = reference.signed_by
+            self.by_id.setdefault(reference.id, (reference.digest, reference.signed_by, referenced_by))
+
+
+def _find_vanished(
+    records: RecordReader, references: _SnapshotReferences, listed: Mapping[str, str | None]
+) -> tuple[VanishedSnapshot, ...]:
+    """Return the snapshots that are missing without a signed removal record, oldest first.
+
+    `listed` is the result of `_manifest_digests`.
+    """
+    archive = records.archive
+    signatures = archive.store.signatures
+    cache = archive.cache
+    for snapshot_id, (digest, key) in cache.signed.copy().items():
+        references.by_id.setdefault(snapshot_id, (digest, key, _THIS_PROCESS))
+    missing = [
+        snapshot_id
+        for snapshot_id, (digest, key, _) in sorted(references.by_id.items())
+        if listed.get(snapshot_id, "") not in (digest, None)
+        and snapshot_id not in cache.removed
+        and signatures.trusts(key) is not None
+        and parse_folder_name(snapshot_id) is not None
+    ]
+
+    removals = records.read_all(lambda snapshot_id: _was_removed(records, snapshot_id), missing)
+    vanished = []
+    for snapshot_id, was_removed in zip(missing, removals, strict=True):
+        if was_removed:
+            cache.removed.add(snapshot_id)
+            cache.signed.pop(snapshot_id, None)
+        elif was_removed is False and (snapshot_id in listed or not _manifest_may_exist(archive, snapshot_id)):
+            _, _, referenced_by = references.by_id[snapshot_id]
+            vanished.append(VanishedSnapshot(snapshot_id, referenced_by))
+    return tuple(vanished)
+
+
+def _manifest_may_exist(archive: Archive, snapshot_id: str) -> bool:
+    """Check for a manifest that was committed during the listing. Return True if it exists or the request fails."""
+    try:
+        return archive.size_of(archive.layout.manifest(SnapshotId.parse(snapshot_id))) is not None
+    except StoreError:
+        return True
+
+
+def _was_removed(records: RecordReader, snapshot_id: str) -> bool | None:
+    """Return whether the snapshot has a signed removal record, or None if the store is unreachable.
+
+    An unreadable record counts as absent, because anyone with write access could have stored it.
+    """
+    key = records.archive.layout.removal_record(SnapshotId.parse(snapshot_id))
+    try:
+        removal = records.read_uncached(RemovedSnapshot, key)
+        was_removed = removal.signature.status is SignatureStatus.SIGNED and removal.record.id == snapshot_id
+    except StoreUnreachable:
+        return None
+    except (StoreError, ManifestInvalid):
+        return False
+    return was_removed

@@ -1,0 +1,130 @@
+"""Atomic installation of third-party programs into a directory.
+
+Files are prepared in a `.partial-*` directory and then renamed, so an incomplete download never appears under its final
+name. A lock serializes the installing processes.
+
+Each installed source, such as a Debian suite, gets a stamp file with the installed path. Later runs therefore need
+neither network nor write access. To download everything again, delete the directory.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import fcntl
+import shutil
+import tempfile
+from collections.abc import Callable, Iterator, Mapping
+from pathlib import Path
+
+from .process import ToolError, log, run
+
+ETCD_PROGRAMS = ("etcd", "etcdctl", "etcdutl")
+
+
+def shared_cache(environ: Mapping[str, str]) -> Path:
+    """Return the build cache that all clones share: `$XDG_CACHE_HOME/etcd-dr` or `~/.cache/etcd-dr`."""
+    return Path(environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "etcd-dr"
+
+
+class InstallDirectory:
+    """A directory of downloaded or built programs, with a record of the source of each entry."""
+
+    def __init__(self, root: Path) -> None:
+        self.root = root
+
+    def installed_from(self, source: str) -> Path | None:
+        """Return the path that was installed from `source`, or None if it does not exist."""
+        stamp = self.root / ".stamps" / source
+        if not stamp.is_file():
+            return None
+        entry = self.root / stamp.read_text().strip()
+        return entry if entry.exists() else None
+
+    def has_etcd(self) -> bool:
+        return any(self.root.glob("etcd-*/etcd"))
+
+    @contextlib.contextmanager
+    def lock(self) -> Iterator[None]:
+        """Lock the directory exclusively, waiting if necessary, and remove the leftovers of interrupted runs."""
+        self.root.mkdir(parents=True, exist_ok=True)
+        with (self.root / ".lock").open("w") as lock:
+            try:
+                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                log(f"waiting for another process to finish installing into {self.root}")
+                fcntl.flock(lock, fcntl.LOCK_EX)
+            for stale in self.root.glob(".partial-*"):
+                shutil.rmtree(stale, ignore_errors=True)
+            yield
+
+    @contextlib.contextmanager
+    def staging_directory(self) -> Iterator[Path]:
+        """Provide a temporary directory on the same filesystem, so that its files can be installed by renaming."""
+        with tempfile.TemporaryDirectory(prefix=".partial-", dir=self.root) as scratch:
+            yield Path(scratch)
+
+    def put_etcd(self, source: str, *, scratch: Path, find: Callable[[str], Path | None]) -> Path:
+        """Move the programs that `find` locates into `etcd-<version>`, using the version that etcd reports.
+
+        Missing client programs are skipped, because etcdutl was added in 3.5. An existing directory is not replaced.
+        """
+        programs = {name: path for name in ETCD_PROGRAMS if (path := find(name)) is not None}
+        if "etcd" not in programs:
+            raise ToolError(f"{source} does not contain an etcd binary")
+        programs["etcd"].chmod(0o755)
+        entry = self.root / f"etcd-{reported_version(programs['etcd'])}"
+        if not entry.exists():
+            directory = scratch / "whole"
+            directory.mkdir()
+            for name, path in programs.items():
+                path.chmod(0o755)
+                path.rename(directory / name)
+            directory.rename(entry)
+        self._write_stamp(source, entry)
+        return entry
+
+    def put_program(self, source: str, program: Path) -> Path:
+        """Move a program into `bin/`, replacing any existing version."""
+        entry = self.root / "bin" / program.name
+        entry.parent.mkdir(exist_ok=True)
+        program.chmod(0o755)
+        program.replace(entry)
+        self._write_stamp(source, entry)
+        return entry
+
+    def put_directory(self, source: str, directory: Path) -> Path:
+        """Move a finished directory into the root, replacing any existing version."""
+        entry = self.root / directory.name
+        shutil.rmtree(entry, ignore_errors=True)
+        directory.rename(entry)
+        self._write_stamp(source, entry)
+        return entry
+
+    def link_directory(self, source: str, directory: Path) -> Path:
+        """Create a symlink to a directory in the shared cache, unless an entry with that name exists."""
+        entry = self.root / directory.name
+        if not entry.exists():
+            entry.unlink(missing_ok=True)  # Remove a dangling link to a deleted cache.
+            entry.symlink_to(directory)
+        self._write_stamp(source, entry)
+        return entry
+
+    def put_library(self, library: Path) -> Path:
+        """Copy a shared library into `lib/` under the name of its symlink, replacing any existing version."""
+        entry = self.root / "lib" / library.name
+        entry.parent.mkdir(exist_ok=True)
+        partial = entry.with_name(f".{entry.name}.new")
+        shutil.copyfile(library.resolve(), partial)
+        partial.replace(entry)
+        return entry
+
+    def _write_stamp(self, source: str, entry: Path) -> None:
+        stamp = self.root / ".stamps" / source
+        stamp.parent.mkdir(exist_ok=True)
+        stamp.write_text(f"{entry.relative_to(self.root)}\n")
+
+
+def reported_version(etcd: Path) -> str:
+    """Return the version of an etcd binary, parsed from output such as `etcd Version: 3.5.30`."""
+    first_line = run(etcd, "--version", timeout_seconds=30).partition("\n")[0]
+    return first_line.rpartition(" ")[2].strip()

@@ -1,0 +1,455 @@
+"""Descriptions of the JSON output keys that are not self-explanatory, for docs/reference/json-output.md.
+
+Descriptions are grouped by command, or by an object that several commands print, such as `<snapshot>`. Nested keys use
+dot notation. A test fails if a described key does not exist.
+
+If a key has a fixed set of values, its entry refers to the enum, so that the documented values stay up to date.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from enum import StrEnum
+
+from etcd_dr.domain.database import DamageSeverity
+from etcd_dr.domain.findings import Severity
+from etcd_dr.domain.health.report import MemberRole
+from etcd_dr.domain.maintenance.plan import DefragmentationBlockReason
+from etcd_dr.domain.members.quorum import QuorumVerdict
+from etcd_dr.domain.nodes.owners import OwnerState
+from etcd_dr.domain.objects.plan import ObjectAction, ObjectOutcome
+from etcd_dr.domain.objects.rules import RestoreApproval
+from etcd_dr.domain.operator.requests import RequestPhase
+from etcd_dr.domain.readiness.kit import KitResult
+from etcd_dr.domain.readiness.objectives import ObjectiveStatus, RtoBasis
+from etcd_dr.domain.readiness.report import ReportVerdict
+from etcd_dr.domain.readiness.verdict import ReadinessSeverity, ReadinessVerdict
+from etcd_dr.domain.recovery.assessment import MemberVerdict, QuorumStatus
+from etcd_dr.domain.recovery.candidate import RecoveryMethod
+from etcd_dr.domain.recovery.journal import RecoveryState
+from etcd_dr.domain.signatures import SignatureStatus
+from etcd_dr.domain.snapshots.snapshot import DataPresence
+from etcd_dr.domain.snapshots.verification import VerificationLevel, VerificationResult
+from etcd_dr.domain.upgrades.status import RollbackPathName, UpgradeStage
+from etcd_dr.workflows.objects.dry_run import ObjectDiffState
+
+KeyDescription = str | type[StrEnum] | tuple[type[StrEnum], str]
+
+_CURRENT_STATE = "the current state of the cluster, or null if a recovery is unfinished"
+
+KEY_DESCRIPTIONS: Mapping[str, Mapping[str, KeyDescription]] = {
+    "<snapshot>": {
+        "level": (
+            VerificationLevel,
+            "the highest verification level that passed, or null if the snapshot is unverified or damaged",
+        ),
+        "data": (
+            DataPresence,
+            "the state of the data object in the store listing; `is_damaged` is true unless the object is present",
+        ),
+        "signature.standing": (SignatureStatus, "not-asked means that no trusted signers are configured"),
+        "signature.signer": "the name of the signer, or the key fingerprint if the signer is not trusted",
+    },
+    "<proof>": {
+        "level": VerificationLevel,
+        "result": VerificationResult,
+        "drill": "null unless the level is restorable",
+        "drill.rto_seconds": "null if the drill did not run every phase",
+        "drill.moment": "the point in time after the snapshot that was also tested, or null",
+    },
+    "<needed key>": {
+        "recipients": "the identity of any of these recipients can decrypt the snapshots",
+        "snapshots": "the number of snapshots that this key can decrypt and the available keys cannot",
+        "is_at_hand": (
+            "whether the key is available, or null if that [cannot be determined](how-to/encrypt-snapshots.md)"
+        ),
+    },
+    "<member status>": {"role": (MemberRole, "voter means a listed voting member that is not responding")},
+    "<finding>": {
+        "code": "see the [list of findings](findings.md)",
+        "severity": Severity,
+        "member": "null if the finding applies to the cluster",
+    },
+    "<way>": {
+        "way": RecoveryMethod,
+        "obstacle": "why the method is not possible, or empty if it is possible",
+        "needs_hands": "the manual steps that the method requires",
+    },
+    "snapshot list": {
+        "snapshots": "sorted from newest to oldest",
+        "snapshots.caution": (
+            "null, or a warning against restoring this snapshot, with `message` and `kind` (`emptied-cluster` or "
+            "`before-recovery`)"
+        ),
+        "unsigned": "snapshots without a trusted signature; they are not included in `snapshots`",
+        "hidden": "snapshots hidden by delete markers, newest first, with `snapshot_id`, `taken_at` and `hidden_at`",
+        "hidden_warning": (
+            "null, or the warning about `hidden` or `hidden_check_failure`: `code`, `summary`, `next_step`"
+        ),
+        "hidden_check_failure": "null, or why the bucket could not be checked for hidden snapshots: `error_code`, "
+        "`reason`, `next_step`, `is_versioned` (null if unknown)",
+        "vanished": "snapshots that are missing and have no deletion record, with `snapshot_id` and `named_by`",
+        "unreadable": "folders whose manifest cannot be read: `name`, `code`, `reason`",
+        "uncommitted": "folders without a manifest: `name`, `newest_object_at`, `objects`, `bytes`",
+        "elsewhere": (
+            "if there are no snapshots, the other clusters in the store that have snapshots, with `cluster` and `store`"
+        ),
+        "changes.covered": (
+            "the periods in which [point-in-time recovery](concepts/point-in-time-recovery.md) is possible; each gap "
+            "starts a new entry"
+        ),
+        "changes.is_recorded": "whether changes are still being recorded, or null if there is no change log",
+    },
+    "snapshot sign": {
+        "snapshots.problem": "the problem that prevented the snapshot from being signed",
+        "snapshots.not_made": "same as in `snapshot verify`",
+        "signed_before": "the IDs of the specified snapshots that already had a trusted signature",
+        "removed": "the IDs of missing snapshots that are now recorded as deleted",
+    },
+    "snapshot import": {
+        "imported.is_new": "false if the store already contained the same database",
+        "refused": "objects under `--object PREFIX/` that could not be imported, with `file`, `code` and `message`",
+    },
+    "snapshot fetch": {
+        "file": "null without `--to`; the same applies to `size_bytes` and `digest`",
+        "companions": "the files written by `--companions`",
+        "restore_command": "the command that restores a single-member cluster, or null if no file was written",
+        "member_commands": "the command to run on each node to restore a multi-member cluster, by member name",
+        "moment": (
+            "the point in time that was built from the snapshot and the change log, or null for an unmodified snapshot"
+        ),
+        "moment.at": "the time of the last applied change",
+        "raised_by": "the revision bump that `--raised` applied to the file",
+    },
+    "snapshot pin": {"pin": "the pin as it is [stored](stored-records.md)"},
+    "snapshot delete": {
+        "moments_lost": (
+            "the periods of the [change log](concepts/point-in-time-recovery.md) that are no longer available for "
+            "point-in-time recovery"
+        )
+    },
+    "drill list": {"drills": "the latest drill of each snapshot, newest first"},
+    "snapshot undelete": {
+        "snapshots": "the snapshots that were restored (or would be, with `--dry-run`), newest first",
+        "objects": "the keys of all objects whose delete markers were removed, or would be",
+    },
+    "config check": {"asked_store": "with `--store`: `url`, `seen`, `advice`"},
+    "config show": {"settings.from": "the source of the setting: an environment variable, the file or the default"},
+    "config unit": {"unit": "the complete systemd unit as a string"},
+    "keygen": {
+        "recipient": (
+            "the public key, if `--to` is specified. Without `--to`, the key pair is printed. With `--signing`, the "
+            "fields are `file`, `public_key_file` and `signer`"
+        )
+    },
+    "error": {
+        "error.code": "see the [list of error codes](exit-statuses.md#errors-and-their-codes)",
+        "error.context": "additional details as key-value pairs",
+        "error": (
+            "for `recovery.nothing_possible`, also contains `ways`, which lists each recovery method with `way`, "
+            "`target`, `command`, `loses` (the data loss), `because` (why it requires confirmation) and `obstacle`"
+        ),
+    },
+    "snapshot save": {
+        "proofs": "the verifications that ran while the snapshot was saved",
+        "phases": "phases overlap, so their durations can add up to more than the total",
+    },
+    "snapshot show": {
+        "manifest": "the manifest as it is [stored](stored-records.md); the same applies to `proofs` and `pin`",
+        "caution": "same as in `snapshot list`",
+        "moment": "the specified point in time between two snapshots, if any",
+        "moment.revision": "null if a time was specified instead of a revision",
+        "moment.stored_bytes": "the stored size of the changes",
+        "usage": (
+            "the [database usage](../how-to/analyze-database-usage.md), or null if an older release took the snapshot"
+        ),
+    },
+    "snapshot status": {
+        "file": "for a point in time between two snapshots, the base snapshot",
+        "layers": "the encodings of the file, outermost first",
+        "warnings": (
+            "reasons why `etcdutl` rejects an intact file, each with `code`, `summary`, `next_step` and `command` "
+            "([padded snapshots](../how-to/import-snapshots.md#padded-snapshots))"
+        ),
+        "trailer.matches": "null if the checksum was skipped because the file is large (see `--full`)",
+        "status": "null if part of the database is unreadable, because the figures would be wrong",
+        "status.hash_kv": "null unless `--full` is specified",
+        "status.usage": (
+            "the [database usage](../how-to/analyze-database-usage.md), or null if the file is damaged or large (see "
+            "`--full`)"
+        ),
+        "findings": "`code`, `severity` (" + ", ".join(DamageSeverity) + "), `where`, `detail`",
+    },
+    "snapshot verify": {
+        "verified.not_made": "verification levels that could not be checked, with `level`, `code` and `reason`",
+        "verified.not_recorded": "why the results could not be saved in the store, or null if they were saved",
+        "verified.companions": (
+            "the result of verifying the companion files, or null if the snapshot has no companion files"
+        ),
+        "verified.key_files": (
+            "the number of encrypted values that the API server's key files can decrypt; requires an identity for "
+            "the snapshot"
+        ),
+        "verified.changes": (
+            "whether replaying the [change log](concepts/point-in-time-recovery.md) on the previous snapshot "
+            "produces this snapshot, or null if no change log covers that period"
+        ),
+    },
+    "snapshot prune": {
+        "decisions": "the retention decision for each snapshot, with all reasons",
+        "decisions.spared_because": (
+            "why a snapshot that was due for deletion was kept: it was pinned in the meantime, or the store locks it"
+        ),
+        "uploads": "interrupted uploads, with `name`, `action` (remove, keep or locked) and `reason`",
+        "changes": "the parts of the [change log](concepts/point-in-time-recovery.md) that are deleted",
+    },
+    "objects list": {
+        "counts": "empty if `objects` is filled, and vice versa",
+        "objects.encrypted": "set if the API server's encryption key is missing",
+        "objects.deleted_at": "set with `--deleted`",
+        "objects.went_with": "with `--deleted`, the namespace or CRD whose deletion also deleted this object",
+    },
+    "objects show": {
+        "kind": (
+            "the output is the object as the API returns it, without the status if the object was deleted. If no "
+            "API server can decode the object, the output has `protobuf` instead, with apiVersion, kind, metadata "
+            "and numbered fields"
+        ),
+    },
+    "objects diff": {
+        "objects.state": ObjectDiffState,
+        "objects.problem": "why the object could not be compared",
+        "objects.changes.then": "null if the field does not exist; the same applies to `now`",
+    },
+    "objects history": {
+        "versions": "sorted from newest to oldest",
+        "versions.writes": "the number of writes since the object was created",
+        "versions.source": "a snapshot ID, etcd (its uncompacted history) or log (the change log)",
+    },
+    "objects restore": {
+        "plan.action": ObjectAction,
+        "plan.needs": (RestoreApproval, "the `--allow` value that is required if the action is ask"),
+        "plan.dry_run": "the API server's response to `--dry-run`",
+        "results": "empty with `--dry-run`",
+        "results.outcome": ObjectOutcome,
+        "results.way_on": "how to resolve the problem that blocks the object",
+        "left_out": "selected objects that require a manual step",
+        "left_out.command": "the command that restores the object, or null for an entry of the plan",
+    },
+    "drill run": {
+        "meets_objective": "null if no objective is configured or no RTO was measured",
+        "checks": "in the order in which they ran; a failed check stops the drill, unless it is among the last five",
+        "checks.passed": "null if the check could not run",
+        "proof": "the verification result that was saved",
+        "key_files": "same as in `snapshot verify`",
+        "differences": (
+            "differences between the snapshot and the current nodes and credentials, with `code`, `summary`, "
+            "`before`, `after` and `hinders`. A plan lists them in `surroundings`. The codes are `login.of_then`, "
+            "`login.changed`, `login.unknown`, `login.off`, `kubernetes.old_addresses`, `kubernetes.gone_nodes`, "
+            "`kubernetes.closed_webhooks`, `tokens.refused`, `tokens.nodes_differ`, `authority.changed`, "
+            "`authority.nodes_differ`, `encryption.keys_missing`, and `apiserver.` followed by an API server flag "
+            "that does not match the database, such as `apiserver.etcd_prefix`"
+        ),
+    },
+    "recover assess": {
+        "standing": QuorumStatus,
+        "would_tell": "how to determine the quorum status if it is may-return or cannot-tell",
+        "members.verdict": MemberVerdict,
+        "candidates": "the recommended method first, then the other methods ordered by the data that they keep",
+        "candidates.needs": (
+            "the flags that you must specify to use the method. `--method` appears as its alias `--way`"
+        ),
+        "candidates.because": "why the flags are required",
+        "candidates.command": "the command that creates the plan for this method",
+        "dispute": (
+            "why you must choose the method yourself (the members' data differs, or the cluster had more data "
+            "earlier), or empty"
+        ),
+        "urgent": "actions to take first, because data is about to be lost",
+        "owners": (
+            "controllers and scripts that modify the StatefulSet or its data; all of them must be paused before a "
+            "recovery can start"
+        ),
+        "owners.state": OwnerState,
+        "owners.say": "the command that declares the owner as paused, if etcd-dr cannot detect that",
+        "histories": (
+            "the histories that the data belongs to if there are several, starting with the history of this cluster"
+        ),
+    },
+    "recover plan": {
+        "digest": "the digest of all other fields in canonical form; a plan that was edited is rejected",
+        "steps.kind": "each kind of step has additional keys",
+        "source": "contains `signed_by` if the snapshot has a trusted signature",
+        "chosen": (
+            "if the change log is replayed on the snapshot, contains `moment` (as does the `fetch-snapshot` step) "
+            "with `revision`, `at` (all changes up to this time are included), `stretch`, `changes`, `size_bytes` "
+            "and `digest`. If you specified a point in time, `given_up` describes the discarded later writes with "
+            "`since`, `until`, `revisions`, `summed_up` (Events and Leases), `notes`, `more_kinds` and `kinds`. "
+            "Each entry of `kinds` has `kind`, `namespace`, `gone_again`, `as_before` and `comes_back`"
+        ),
+        "statements": (
+            "the member states that you declared. If you trusted unsigned snapshots, the plan also lists their IDs "
+            "in `trusted_unsigned`"
+        ),
+    },
+    "restore --dry-run": {"result": (KitResult, "the worst result of the checks")},
+    "recover run": {
+        "state": (
+            RecoveryState,
+            (
+                "aborted after an abort. A recovery that never started has only `recovery_id`, `cluster`, `state` "
+                "and `warnings`"
+            ),
+        ),
+        "journal_lag": "the number of journal entries that have not been copied to the store",
+        "now": (
+            "null if this command ran the recovery. If the recovery had already finished, nothing is resumed or "
+            "undone, and this key contains the current state of the cluster"
+        ),
+        "now.standing": (QuorumStatus, "same as in `recover assess`"),
+        "now.next_step": (
+            "empty if the cluster is serving requests with all of its data; otherwise the exit status is 69"
+        ),
+        "report": "the report that is stored with the journal; if it has `ended_at`, it describes a past state",
+        "report.still_out": "members that the finished recovery did not restore",
+        "report.real_loss_revisions": (
+            "the number of discarded revisions, or null if it is unknown; never a lower bound"
+        ),
+        "report.safety_snapshot": (
+            "the `snapshot_id` and `revision` of the snapshot that contains the discarded writes; empty if none was "
+            "taken"
+        ),
+        "unencrypted_copies": (
+            "the `path`, `size_bytes` and `recovery_id` of each copy of etcd's data that this cluster's recoveries "
+            "have left on this machine"
+        ),
+    },
+    "recover status": {
+        "now": _CURRENT_STATE,
+        "recoveries": "all recoveries of the cluster; if you specify an ID, the output is that single recovery",
+        "recoveries.lock": "the holder of the cluster's lock, for this or another recovery",
+        "recoveries.steps.standing": "done, open (started but not finished), failed, undone or to-do",
+    },
+    "kit create": {
+        "needed": "files that the configuration refers to and that are not included in the kit",
+        "recipients": "the public keys to which the latest verified snapshot is encrypted",
+        "snapshot_id": "the latest verified snapshot, or null if no snapshot is verified yet",
+        "needed_keys": "the keys that are required to decrypt the other snapshots",
+        "signers": "the signers that the kit trusts",
+    },
+    "kit check": {"result": (KitResult, "the worst result of the checks")},
+    "request snapshot": {
+        "phase": (RequestPhase, "the phase at the time the command exits"),
+        "snapshot": "null for a drill, and with `--no-wait`",
+        "drill": "null for a snapshot, and with `--no-wait`",
+    },
+    "notify test": {"receivers": "in the order of the configuration; the output never includes their URLs"},
+    "health": {
+        "version": "with `--watch`, each change prints one document on a single line",
+        "severity": Severity,
+        "quorum.verdict": (QuorumVerdict, "see [health](concepts/health-checks.md#quorum-status)"),
+        "defragmented": (
+            "the last [defragmentation](how-to/defragment.md) of each member; `after_bytes` is null if it failed"
+        ),
+    },
+    "recover release": {"started": "the pods that were blocked by the scheduling gate"},
+    "members defragment": {
+        "plan": "the plan before the first member was defragmented; `skipped` gives the reason for skipping a member",
+        "obstacle": (
+            "the condition that [prevented or stopped](concepts/defragmentation.md#safety-checks) the "
+            "defragmentation, or null"
+        ),
+        "obstacle.reason": DefragmentationBlockReason,
+        "alarm": (
+            "the [NOSPACE alarm](how-to/defragment.md#disarm-the-nospace-alarm) if it is still active, with the step "
+            "that clears it; else null"
+        ),
+    },
+    "doctor": {
+        "has_quorum": "null if no member could be queried",
+        "nodes": "the keys depend on the platform; this example is for Talos",
+        "findings": (
+            "on Talos, a finding with a [former code](findings.md#former-codes) appears twice. The second entry has "
+            "the former code, and the current code in `same_as`"
+        ),
+        "not_looked_at": "the checks that could not run on a node, with the reason",
+        "summary": "`doctor --explain CODE` prints `code`, `symptom`, `checked` and `remedy` instead",
+    },
+    "doctor over ssh": {
+        "platform": "static-pod or systemd",
+        "nodes.etcd_running": "null if it could not be determined",
+        "nodes.member_id": "null if the member list has no member for the node",
+    },
+    "upgrade check": {
+        "findings": "in the order in which to fix them",
+        "running": "only the minor version if the patch version cannot be determined from a file",
+        "not_looked_at": "the checks that could not run and are required for the verdict READY",
+        "not_looked_at.member": "null if the check applies to the cluster",
+        "way_back": "the pinned snapshot: `snapshot`, `taken_at`, `etcd`",
+    },
+    "upgrade status": {
+        "stage": (
+            UpgradeStage,
+            "last-moment means that all members run the new release, but the cluster version is still the old one",
+        ),
+        "returned_members": "for each member, the removed members that have reappeared in its member list",
+        "ways": "for `upgrade back`, the rollback paths with the best available path first; empty for `upgrade status`",
+        "ways.name": RollbackPathName,
+    },
+    "upgrade rehearse": {
+        "passed": "null if it could not be determined",
+        "does_not_prove": "the limitations of a rehearsal from a snapshot, or null",
+    },
+    "watch": {
+        "interval_seconds": "the interval between external backups, or null if there are too few files to determine it",
+        "files": "the files that were read, newest first",
+        "files.fault": "the type of problem with the file; `reason` has the details",
+        "files.proven": "same as the `level` of a snapshot",
+        "files.warnings": "same as in `snapshot status`",
+        "passed_over": "the number of skipped files in each category",
+        "skipped": "the `name` and category (`what`) of each file that was inspected and skipped",
+        "findings": "for the codes, see [external backups](external-backups.md#findings)",
+        "restored_in_seconds": "null without `--drill`, or if the drill could not run",
+        "drill_problem": "why the drill could not run",
+    },
+    "readiness": {
+        "recoverable": (ReadinessVerdict, "[why](concepts/recovery-readiness.md)"),
+        "as_of": "when the store was last read",
+        "loss_at_worst_seconds": (
+            "the data loss window just before the next snapshot is verified, or null if no snapshot is scheduled"
+        ),
+        "estimate.basis": (
+            RtoBasis,
+            "either measured in a drill and scaled by database size, or based on typical rates",
+        ),
+        "estimate.nodes_seconds": "the estimated time of the steps on the nodes, which a drill does not measure",
+        "reasons.weight": ReadinessSeverity,
+    },
+    "objectives": {
+        "status": (
+            ObjectiveStatus,
+            "the worse of the RPO and RTO statuses (see [objectives](how-to/set-objectives.md))",
+        ),
+        "rto.basis": (RtoBasis, "same as in `readiness`"),
+        "rto.growth": "the growth of the database since the drill",
+        "history": "null if no RPO is configured; shares are fractions of 1",
+        "history.budget_left": "negative if the error budget is exceeded",
+        "drills": "same as in `drill list`, newest first",
+    },
+    "report": {
+        "signer": "null if the reports are not signed",
+        "reports.answer": ReportVerdict,
+        "refused": "clusters without a report, each with its error",
+    },
+    "report file": {
+        "answer": (ReportVerdict, "unknown means that no data is available"),
+        "since": "the start of the reporting period, which lasts until `until`",
+        "snapshots.kept": (
+            "the number of retained snapshots; `encrypted` is the number of those snapshots that are encrypted"
+        ),
+        "rpo.kept_share": "the fraction of the time with data in which the RPO was met",
+        "rpo.gaps.end": "null if the gap was ongoing",
+        "rpo.gaps.seconds": "the duration of the gap within the month",
+        "rpo.unknown": "periods for which no data is available",
+    },
+}
