@@ -317,7 +317,7 @@ def test_person_is_asked_to_which_moment_a_living_cluster_goes_back(world: Recor
     class Conversation:
         completed = staticmethod(HintCompleter().complete)
 
-        def look(self, choice: RecoveryChoice) -> RecoveryOverview:
+        def assess(self, choice: RecoveryChoice) -> RecoveryOverview:
             asked.append(choice.options)
             return RecoveryOverview(*world.propose(choice.options))
 

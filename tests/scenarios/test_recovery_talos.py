@@ -69,7 +69,7 @@ class Promoter:
     def __init__(self, world: TalosWorld, refusals: list[EtcdError]) -> None:
         self._world, self._refusals = world, refusals
 
-    def administer(self, endpoint: str) -> Promoter:
+    def connect_admin(self, endpoint: str) -> Promoter:
         assert endpoint == f"https://{ONE}:2379", "through the node that serves"
         return self
 

@@ -164,7 +164,7 @@ with worker_pool() as pool:
         pool.prepare(source, processes=workers, has_threads=how == "threads")
         from etcd_dr.boltdb.examination import WantedResults, examination
         from etcd_dr.boltdb.findings import Findings
-        status = examination(source, pool, wanted=WantedResults(live_keys=True, hash_kv=True), findings=Findings())
+        status = examination(source, pool, options=WantedResults(live_keys=True, hash_kv=True), findings=Findings())
 kinds = ["forked" if worker._program is None else "spawned" for worker in pool.stopped]
 pids = [worker.pid for worker in pool.stopped]
 print(json.dumps({

@@ -50,7 +50,7 @@ def node(pods: StatefulSetControlPlane) -> PodNode:
 
 
 def test_file_overrides_the_variables(api, node):
-    launch = node.look(deadline=DEADLINE).etcd
+    launch = node.inspect(deadline=DEADLINE).etcd
 
     assert (launch.config_file, launch.data_dir) == (FILE, f"{api.volume}/from-file")
     assert launch.settings["quota-backend-bytes"] == "8000"
@@ -60,13 +60,13 @@ def test_file_can_be_a_single_key_with_another_name(api, node):
     api.config_maps["settings"] = {"custom": api.config_maps["settings"]["etcd.yaml"]}
     api.documents.container["volumeMounts"][1] |= {"mountPath": FILE, "subPath": "custom"}
 
-    assert node.look(deadline=DEADLINE).etcd.data_dir == f"{api.volume}/from-file"
+    assert node.inspect(deadline=DEADLINE).etcd.data_dir == f"{api.volume}/from-file"
 
 
 def test_file_that_the_script_does_not_read_is_ignored(api, node):
     api.config_maps["settings"] = {"etcd.conf.yml": api.config_maps["settings"]["etcd.yaml"]}
 
-    launch = node.look(deadline=DEADLINE).etcd
+    launch = node.inspect(deadline=DEADLINE).etcd
 
     assert (launch.config_file, launch.data_dir) == ("", f"{api.volume}/from-variable")
 
@@ -74,7 +74,7 @@ def test_file_that_the_script_does_not_read_is_ignored(api, node):
 def test_variables_apply_if_the_config_map_is_forbidden_and_the_utility_pod_finds_no_file(api, node):
     api.forbidden_kinds = {"configmaps"}
 
-    launch = node.look(deadline=DEADLINE).etcd
+    launch = node.inspect(deadline=DEADLINE).etcd
 
     assert (launch.config_file, launch.data_dir) == ("", f"{api.volume}/from-variable")
     assert len(api.created) == 1
@@ -83,7 +83,7 @@ def test_variables_apply_if_the_config_map_is_forbidden_and_the_utility_pod_find
 def test_file_is_read_for_a_member_whose_pvc_is_lost(api, node):
     api.documents.lose_claim("etcd-1")
 
-    report = node.look(deadline=DEADLINE)
+    report = node.inspect(deadline=DEADLINE)
 
     assert (report.data.directory, report.data.exists) == (f"{api.volume}/from-file", False)
 

@@ -90,7 +90,7 @@ def test_silent_script_gets_pings(api, node, monkeypatch):
     assert result.output == b"finished\n"
 
 
-@pytest.mark.parametrize("inspection", ["look", "examine", "room"])
+@pytest.mark.parametrize("inspection", ["inspect", "examine", "free_disk_bytes"])
 def test_inspection_mounts_the_pvc_read_only(api, node, inspection):
     getattr(node, inspection)(deadline=DEADLINE)
 
@@ -99,9 +99,9 @@ def test_inspection_mounts_the_pvc_read_only(api, node, inspection):
 
 def test_inspection_stays_read_only_after_a_recovery_step_that_does_not_write(api, node):
     node.fence_writers(recovery_id="r1", deadline=DEADLINE)
-    node.restore_launch(recovery_id="r1", deadline=DEADLINE)
+    node.restore_launch_settings(recovery_id="r1", deadline=DEADLINE)
 
-    node.look(deadline=DEADLINE)
+    node.inspect(deadline=DEADLINE)
 
     assert [is_read_only(pod) for pod in api.created] == [True]
 
@@ -109,7 +109,7 @@ def test_inspection_stays_read_only_after_a_recovery_step_that_does_not_write(ap
 def test_inspection_adopts_the_level_of_the_volume(api, node, selinux):
     selinux(ETCD_VOLUME)
 
-    node.look(deadline=DEADLINE)
+    node.inspect(deadline=DEADLINE)
 
     assert [(is_read_only(pod), level_of(pod)) for pod in api.created] == [(True, None), (True, ETCD_LEVEL)]
     assert len(api.utility_pods) == 1
@@ -122,35 +122,35 @@ def test_etcd_that_exits_while_the_utility_pod_starts_is_not_reported_as_running
 
     api.admits = crash_and_admit
 
-    assert node.look(deadline=DEADLINE).is_running is False
+    assert node.inspect(deadline=DEADLINE).is_running is False
 
 
 def test_data_is_unknown_if_reading_is_denied(api, node):
     api.install("stat", "echo 'stat: cannot statx: Permission denied' >&2; exit 1")
 
-    report = node.look(deadline=DEADLINE)
+    report = node.inspect(deadline=DEADLINE)
 
     assert report.data is None
-    assert "Permission denied" in report.why_unknown
+    assert "Permission denied" in report.unknown_reason
 
 
 @pytest.mark.parametrize("status", [400, 403, 414, 502])
 def test_data_is_unknown_and_not_damaged_if_exec_is_rejected(api, node, status):
     api.exec_status = status
 
-    report = node.look(deadline=DEADLINE)
+    report = node.inspect(deadline=DEADLINE)
 
     assert report.data is None
-    assert str(status) in report.why_unknown
+    assert str(status) in report.unknown_reason
 
 
 def test_data_is_unknown_and_not_damaged_if_standard_input_is_dropped(api, node):
     api.filter_input = lambda _: b""
 
-    report = node.look(deadline=DEADLINE)
+    report = node.inspect(deadline=DEADLINE)
 
     assert report.data is None
-    assert "standard input" in report.why_unknown
+    assert "standard input" in report.unknown_reason
 
 
 def test_writing_next_to_a_running_etcd_uses_the_level_of_the_volume(api, node, selinux):
@@ -226,13 +226,13 @@ def test_preflight_fails_if_streamed_data_is_truncated(api, node, has_pvc):
         api.documents.lose_claim("etcd-1")
 
     with pytest.raises(NodeError, match="was incomplete or corrupted"):
-        node.room(deadline=DEADLINE)
+        node.free_disk_bytes(deadline=DEADLINE)
 
 
 def test_preflight_of_a_member_without_a_pvc_uses_a_temporary_pod_without_volumes(api, node):
     api.documents.lose_claim("etcd-1")
 
-    free_bytes = node.room(deadline=DEADLINE)
+    free_bytes = node.free_disk_bytes(deadline=DEADLINE)
 
     assert free_bytes is None
     assert [pod["spec"]["volumes"] for pod in api.created] == [[]]
@@ -257,14 +257,14 @@ def test_preflight_fails_if_the_members_need_a_port_forward_that_is_denied(api, 
 def test_preflight_needs_no_port_forward_if_the_members_are_reached_directly(api, node):
     api.forbidden_kinds.add("portforward")
 
-    assert node.room(deadline=DEADLINE) > 0
+    assert node.free_disk_bytes(deadline=DEADLINE) > 0
 
 
 def test_inspection_reports_the_liveness_probe_of_the_running_pod(api, node):
     probe = {"httpGet": {"path": "/livez", "port": 8080}, "failureThreshold": 5}
     api.documents.pods["etcd-1"]["spec"]["containers"][0]["livenessProbe"] = probe
 
-    assert node.look(deadline=DEADLINE).etcd.liveness_seconds == 50
+    assert node.inspect(deadline=DEADLINE).etcd.liveness_seconds == 50
 
 
 def test_force_deletion_is_suggested_for_a_pod_that_does_not_terminate(api: PodApi) -> None:
