@@ -165,7 +165,7 @@ class FakeNode:
     def inspect(self, *, deadline: float) -> NodeReport:
         return self._do("look", deadline, self._look)
 
-    def room(self, *, deadline: float) -> int | None:
+    def free_disk_bytes(self, *, deadline: float) -> int | None:
         return self._do("room", deadline, lambda: self.free_bytes)
 
     def fence_writers(self, *, recovery_id: str, deadline: float) -> tuple[str, ...]:
@@ -211,7 +211,7 @@ class FakeNode:
 
         return self._do("stop_etcd", deadline, stop)
 
-    def etcd_runs(self, *, deadline: float) -> bool:
+    def is_etcd_running(self, *, deadline: float) -> bool:
         return self._do("etcd_runs", deadline, lambda: self.is_running)
 
     def start_etcd(
@@ -233,7 +233,7 @@ class FakeNode:
 
         self._do("start_etcd", deadline, start)
 
-    def restore_launch(self, *, recovery_id: str, deadline: float) -> None:
+    def restore_launch_settings(self, *, recovery_id: str, deadline: float) -> None:
         def restore() -> None:
             if self.joined_for == recovery_id:
                 self.joins, self.joined_for = None, ""
@@ -294,7 +294,7 @@ class FakeNode:
 
         return self._do("place_data", deadline, place)
 
-    def put_data_back(self, *, recovery_id: str, deadline: float) -> bool:
+    def revert_data(self, *, recovery_id: str, deadline: float) -> bool:
         def put_back() -> bool:
             before = self.aside.pop(recovery_id, None)
             if before is None and (self.data is None or self.data.placed_by != recovery_id):
@@ -335,7 +335,7 @@ class FakeNode:
 
         return self._do("replace_file", deadline, replace_it)
 
-    def bring_file_back(self, path: str, *, recovery_id: str, deadline: float) -> bool:
+    def revert_file(self, path: str, *, recovery_id: str, deadline: float) -> bool:
         def bring_back() -> bool:
             aside = f"{path}.{aside_suffix(recovery_id)}"
             if aside not in self.files:
@@ -447,7 +447,9 @@ class FakeControlPlane:
         return self.is_held and not was_held
 
     def release(self, *, starts_waiting: bool = False, deadline: float) -> tuple[str, ...]:
-        waiting = tuple(node.name for node in self.nodes if self.is_held and not node.etcd_runs(deadline=deadline))
+        waiting = tuple(
+            node.name for node in self.nodes if self.is_held and not node.is_etcd_running(deadline=deadline)
+        )
         self.is_held = bool(waiting) and not starts_waiting
         return waiting
 

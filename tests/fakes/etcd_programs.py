@@ -10,7 +10,7 @@ from etcd_dr.ports.programs import EtcdProgram, ProgramName
 
 
 class FakePrograms:
-    """Implements ports.machine.EtcdPrograms: `FakePrograms(etcdutl=["3.5.16", "3.5.30"])`."""
+    """Implements ports.programs.EtcdPrograms: `FakePrograms(etcdutl=["3.5.16", "3.5.30"])`."""
 
     def __init__(self, **versions: Sequence[str]) -> None:
         self.versions = {name: list(texts) for name, texts in versions.items()}

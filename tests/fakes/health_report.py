@@ -11,5 +11,5 @@ from etcd_dr.domain.members.observation import Observation
 
 
 def health_report(observation: Observation, *, cluster: str, **known: Any) -> HealthReport:
-    """`known` is what else a `ClusterRound` takes."""
+    """`known` is what else a `ClusterCheck` takes."""
     return build_health_report(ClusterCheck(observation, **known), cluster=cluster)

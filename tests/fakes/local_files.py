@@ -39,7 +39,7 @@ class FakeScratchFile:
 
 
 class FakeScratch:
-    """Implements ports.machine.ScratchSpace. `capacity_bytes` is met while writing, not by the first look."""
+    """Implements ports.files.ScratchSpace. `capacity_bytes` is met while writing, not by the first look."""
 
     def __init__(self, directory: Path, *, capacity_bytes: int | None = None) -> None:
         self.capacity_bytes = capacity_bytes

@@ -1,7 +1,7 @@
 """The API of requests in memory. It keeps the port's contract, and is gone where a test says so.
 
 api = FakeRequestApi(clock)
-api.create(RequestOrder(RequestKind.SNAPSHOT, "prod", "now"))   # as a user does
+api.create(RequestSpec(RequestKind.SNAPSHOT, "prod", "now"))   # as a user does
 api.failure = ApiUnreachable("gone")                            # every call, until it is None again
 api.forget_history()                                            # the next `watch` was too long ago
 

@@ -17,7 +17,7 @@ DAMAGED = b"damaged"
 
 
 class FakeRestorer:
-    """Implements ports.machine.Restorer. `failures` are raised by the next calls, one each; None is success."""
+    """Implements ports.programs.Restorer. `failures` are raised by the next calls, one each; None is success."""
 
     def __init__(self, versions: Sequence[str] = ("3.5.30",)) -> None:
         self.versions = [version for version in map(EtcdVersion.parse, versions) if version]

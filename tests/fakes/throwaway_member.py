@@ -22,7 +22,7 @@ from fakes.etcd_history import Record
 
 
 class FakeMemberHost:
-    """Implements ports.machine.MemberHost."""
+    """Implements ports.programs.MemberHost."""
 
     peer_url = "https://127.0.0.1:2380"
 

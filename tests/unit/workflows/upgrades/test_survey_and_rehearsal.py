@@ -40,7 +40,7 @@ SERVES = StartProgress(110, 110, has_leader=True, cluster_version="3.7.0")
 
 @dataclass
 class Start:
-    """Implements ports.machine.IsolatedMember. `now` is how far it is."""
+    """Implements ports.programs.IsolatedMember. `now` is how far it is."""
 
     now: StartProgress | None = None
     lines: Sequence[str] = ()
