@@ -14,10 +14,10 @@ class FakeLeadership:
     """Implements ports.operator.Leadership. All work is done in `term`; None: none is let through."""
 
     mode: LeadershipMode = LeadershipMode.SOLE
-    silence: str = ""
+    unavailable_reason: str = ""
     held: tuple[LeadershipStatus, ...] = ()
     term: Term | None = None
-    me: str = ""
+    replica_name: str = ""
 
     def statuses(self) -> tuple[LeadershipStatus, ...]:
         return self.held

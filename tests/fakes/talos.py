@@ -100,7 +100,7 @@ class FakeStream:
 
 @dataclass
 class FakeNode:
-    """Implements ports.control_plane.TalosActor. `files` are read by path; `bodies` of a path are given one after the other."""
+    """Implements ports.control_plane.TalosAdmin. `files` are read by path; `bodies` of a path are given one after the other."""
 
     address: str
     members: tuple[Member, ...] = ()

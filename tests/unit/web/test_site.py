@@ -479,7 +479,7 @@ def test_every_page_shows_the_replica_and_its_role(
 ) -> None:
     held = tuple(LeadershipStatus(cluster, cluster in led) for cluster in ("prod", "staging"))
 
-    with served(leadership=FakeLeadership(mode, held=held, me="etcd-dr-abc_0123")) as client:
+    with served(leadership=FakeLeadership(mode, held=held, replica_name="etcd-dr-abc_0123")) as client:
         assert f'Replica etcd-dr-abc <b class="chip">{overview_role}</b>' in client.ask("/").body
         assert f'Replica etcd-dr-abc <b class="chip">{prod_role}</b>' in client.ask(PROD).body
         assert document(client, "prod")["replicas"]["name"] == "etcd-dr-abc_0123"
