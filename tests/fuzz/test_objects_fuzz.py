@@ -77,7 +77,7 @@ VALUES = {
 def test_bent_object_is_read_or_is_none(whole: bytes) -> None:
     """Whatever it says of itself then in a listing is Malformed at worst."""
     for each in filter(None, (read_object(KEY, value) for value in mutants(whole, 1000, b"[{"))):
-        for name in ("owners", "labels", "annotations", "last_write", "is_going"):
+        for name in ("owners", "labels", "annotations", "last_write", "is_terminating"):
             with suppress(MalformedProtobuf):
                 getattr(each, name)
         with suppress(MalformedProtobuf):

@@ -125,7 +125,7 @@ def test_wish_that_comes_between_costs_the_hand_over_nothing() -> None:
 
 FAULTS = ["pause", "connection.is_cut=True", "connection.loses_answers=1", "delay_calls 1.5", "begin_work"]
 CURES = ["wake", "connection.is_cut=False", "delay_calls 0", "end_work"]
-ORDERS = st.sampled_from([*FAULTS, *CURES, "leadership.give_way c0"])
+ORDERS = st.sampled_from([*FAULTS, *CURES, "leadership.step_down c0"])
 
 
 @pytest.mark.slow

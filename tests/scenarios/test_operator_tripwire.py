@@ -36,7 +36,7 @@ class TrippingWorld(OperatorWorld):
 
     def look(self, minutes: float = 1) -> None:
         """Let time pass, then look at the keys and make a health round."""
-        bend(self, f"clock.advance {60 * minutes}; controller.watch_keys; controller.check_health")
+        bend(self, f"clock.advance {60 * minutes}; controller.check_key_count; controller.check_health")
 
     def next_slot(self) -> None:
         bend(self, "clock.advance 3600; look_at_schedule")
@@ -223,6 +223,6 @@ def test_replica_that_does_not_lead_leaves_the_keys_alone_and_sees_the_fall_when
 
 def test_cluster_that_is_silent_is_not_asked_for_its_keys(world: TrippingWorld) -> None:
     """Health has asked already, and waited."""
-    bend(world, "stop_etcd; look; cluster.calls.clear; controller.watch_keys")
+    bend(world, "stop_etcd; look; cluster.calls.clear; controller.check_key_count")
 
     assert (world.cluster.calls, world.metric("job_failing task=tripwire")) == ([], 0)

@@ -85,7 +85,7 @@ def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Recording
     """One revision is stored already."""
     monkeypatch.setattr(jobs, "_FIRST_PAUSE_SECONDS", 0.01)
     for module in (changes, record):
-        monkeypatch.setattr(module, "_LOOK_SECONDS", 0.01)
+        monkeypatch.setattr(module, "_POLL_SECONDS", 0.01)
     monkeypatch.setattr(segments, "_STORE_EVERY_SECONDS", 0.01)
     world = RecordingWorld(tmp_path)
     try:

@@ -143,7 +143,7 @@ EMPTY_DISKS = {
             "commands": "--snapshot S1 --roll-back --method start",
             "start.loss.revisions": None,
             "start.loss.text": "...S1...",
-            "seen.setback.new_revisions": 399,
+            "seen.regression.new_revisions": 399,
         },
     ),
     "it is rolled back on a word": Row(
@@ -192,7 +192,7 @@ EMPTY_DISKS = {
     "a quorum that was made anew under its id sets no survivor aside": Row(
         "save revision=5000; stop cp3; ask roll_back=True",
         "held, dispute, cp3 down: no advice",
-        {"seen.dispute": "...S1...5000...", "replace.is_possible": False, "restore.is_possible": True},
+        {"seen.data_conflict": "...S1...5000...", "replace.is_possible": False, "restore.is_possible": True},
     ),
     **{
         f"an empty cluster is never called fine: {when}, id {cluster_id:x}": Row(
@@ -208,7 +208,7 @@ EMPTY_DISKS = {
     "a snapshot of seconds ago says so too": Row(
         "save revision=5000 hours_ago=0.001",
         DISPUTE,
-        {"seen.setback.lost": "...already missing the data in snapshot S1 (revision 5000)..."},
+        {"seen.regression.loss_description": "...already missing the data in snapshot S1 (revision 5000)..."},
     ),
     "a snapshot of meanwhile, or of another id, is no sign of loss": Row(
         f"save revision=5000 hours_ago=0; {OF_ANOTHER_ID}; write_meanwhile up_to=5001", "held: nothing"
@@ -284,7 +284,7 @@ TWO_HISTORIES = {
         "member cp3 revision=800", "held, cp3 damaged: replace cp3", {"loss.revisions": 0}
     ),
     "a leader that has less is a dispute": Row(
-        "member cp1 revision=800", DISPUTE, {"seen.dispute": "...cp1: revision 800...cp2: revision 1000..."}
+        "member cp1 revision=800", DISPUTE, {"seen.data_conflict": "...cp1: revision 800...cp2: revision 1000..."}
     ),
     "what was written between two questions is not its own": Row(
         "diverge cp3 revision=1040 raft_applied_index=2041", "held, cp3 damaged: replace cp3", {"loss.revisions": 0}
@@ -308,7 +308,7 @@ HIDDEN_DATA = {
         "wipe cp1 cp2; delete_files cp3",
         "lost, cp1 cp2 wiped, cp3 answers (files-gone): rebuild cp3",
         {
-            "seen.urgent.0": "...cp3:\n  for f in /proc/...\n...snapshot save --endpoint https://cp3.example:2379...",
+            "seen.urgent_actions.0": "...cp3:\n  for f in /proc/...\n...snapshot save --endpoint https://cp3.example:2379...",
             "steps": "preflight, fetch-survivor cp3, ...",
             "fetch-survivor.endpoint": [""],
             "copy-data": [],
@@ -318,8 +318,8 @@ HIDDEN_DATA = {
         f"{LAST_COPY}; silence cp3",
         f"{FILES_GONE}: rebuild cp3",
         {
-            "seen.urgent.0": "...cp3:\n  for f in /proc/...",
-            "seen.urgent": Lacks("snapshot save"),
+            "seen.urgent_actions.0": "...cp3:\n  for f in /proc/...",
+            "seen.urgent_actions": Lacks("snapshot save"),
             "steps": "preflight, fetch-survivor cp3, ...",
         },
     ),
@@ -397,8 +397,8 @@ LOG_OF_CHANGES = {
         "record",
         DISPUTE,
         {
-            "seen.setback.lost": "...already missing the data in...(revision 1500)...",
-            "seen.dispute": "...--roll-back --at...",
+            "seen.regression.loss_description": "...already missing the data in...(revision 1500)...",
+            "seen.data_conflict": "...--roll-back --at...",
         },
     ),
     "what was logged while members were asked raises no question": Row(
@@ -408,7 +408,7 @@ LOG_OF_CHANGES = {
         f"{LOST_TWICE} revision=1010 entries=15 last=1100",
         ALL_IN_DOUBT,
         {
-            "seen.dispute": f"...--at {MORNING - timedelta(minutes=40):%Y-%m-%dT%H:%M:%SZ}...",
+            "seen.data_conflict": f"...--at {MORNING - timedelta(minutes=40):%Y-%m-%dT%H:%M:%SZ}...",
             "commands": "--snapshot S2",
         },
     ),
@@ -440,7 +440,7 @@ WORDS = {
             "start.command": f"{PLAN} --method start --intact cp1 --intact cp2",
             "rebuild.command": f"{PLAN} --method rebuild --member cp3 --lost cp1 --lost cp2",
             "restore.command": f"{PLAN} --snapshot S1 --lost cp1 --lost cp2",
-            "seen.would_tell": "cp1...--lost cp1...cp2...--lost cp2...",
+            "seen.diagnostic_steps": "cp1...--lost cp1...cp2...--lost cp2...",
             "ways.is_possible": [True] * 3 + [False] * 3,
             "refusal.message": Lacks(f"{CLUSTER_ID:x}"),
         },
@@ -448,7 +448,7 @@ WORDS = {
     "a missing manifest is put back: a word about the data would start nothing": Row(
         "stop cp2 cp3; node cp2 cp3 launch=None",
         "cannot-tell, cp2 cp3 unknown: no advice",
-        {"start.is_possible": False, "seen.would_tell": Lacks("--intact")},
+        {"start.is_possible": False, "seen.diagnostic_steps": Lacks("--intact")},
     ),
     "no removal is named without the quorum that it needs": Row(
         "save; lose_node cp1 cp2; say lost cp1 cp2",

@@ -31,7 +31,7 @@ QUORUM = {
             "seen.members.node": "cp1 cp2 cp3",
             "seen.last_alive_at": MORNING,
             "seen.cluster_id": CLUSTER_ID,
-            "seen.highest_revision_seen": 1000,
+            "seen.highest_observed_revision": 1000,
             "seen.etcd_version": "3.5.30",
             "possible": "nothing restore",
             "nothing.is_ready": True,
@@ -47,7 +47,7 @@ QUORUM = {
     "a store that refuses is noted and hides nothing": Row(
         "stop all; store_fails store.denied get list",
         ALL_DOWN,
-        {"survey.catalogue.failure_code": "store.denied", "seen.notes": "...store.denied..."},
+        {"survey.catalog.failure_code": "store.denied", "seen.notes": "...store.denied..."},
     ),
     "a word about one of two silent members is not enough": Row(
         "save; lose_node cp1 cp2; say lost cp1", "cannot-tell, cp1 said-lost, cp2 unknown: no advice"
@@ -74,7 +74,7 @@ QUORUM = {
     "the revision of a snapshot that would not be used was handed out too": Row(
         "save hours_ago=2 revision=5000 state=damaged; save; wipe cp1 cp2",
         "lost, cp1 cp2 wiped: rebuild cp3",
-        {"seen.highest_revision_seen": 5000},
+        {"seen.highest_observed_revision": 5000},
     ),
     "a member of k3s, whose name went with its data, is known by its node's": Row(
         "members cp1-0a1b2c3d cp2-0a1b2c3d; nodes cp1 cp2; save; silence all; wipe all; run_by_k3s; "
@@ -108,7 +108,7 @@ DATA = {
     "an odd leader is a dispute": Row("save; diverge cp1", DISPUTE, {"refusal": "...leader..."}),
     "one against one is a dispute": Row("diverge cp2; stop cp3", "held, dispute, cp3 down: no advice"),
     "three that all differ are a dispute": Row(
-        "member cp2 revision=1100; member cp3 revision=1200", DISPUTE, {"seen.dispute": "...no majority..."}
+        "member cp2 revision=1100; member cp3 revision=1200", DISPUTE, {"seen.data_conflict": "...no majority..."}
     ),
     "the alarm CORRUPT with another hash is damage": Row(
         "alarm cp2 CORRUPT; diverge cp2", "held, cp2 damaged: replace cp2"
@@ -174,7 +174,7 @@ REFUSALS = {
     "members that refuse our login may serve everybody else": Row(
         "save; member all denies=True",
         "cannot-tell, blind, all down: no advice",
-        {"seen.blinded": "...login...", "possible": []},
+        {"seen.access_problem": "...login...", "possible": []},
     ),
     "without a leader a member refuses every login": Row(
         "member cp1 denies=True; stop cp2 cp3",
@@ -197,12 +197,12 @@ REFUSALS = {
     "a wrong CA file here looks like wrong certificates everywhere": Row(
         f'member all tls_problem="{STRANGER}"',
         "cannot-tell, blind, all down (manifest-wrong): no advice",
-        {"seen.blinded": f"...{STRANGER}..."},
+        {"seen.access_problem": f"...{STRANGER}..."},
     ),
     "a majority that refuses only us may serve everybody else": Row(
         f'member cp1 is_partitioned=True; member cp2 cp3 tls_problem="{STRANGER}"',
         "cannot-tell, blind, cp2 cp3 down (manifest-wrong): no advice",
-        {"seen.blinded": f"...{STRANGER}..."},
+        {"seen.access_problem": f"...{STRANGER}..."},
     ),
     "so may a majority that the Kubernetes API does not lead to": Row(
         "member cp1 is_partitioned=True; cannot_ask cp2 cp3", "cannot-tell, blind, cp2 cp3 down: no advice"

@@ -42,7 +42,7 @@ START = {
             "steps": f"preflight, start-etcd {ALL}, await-cluster, verify-cluster, {UNTIL_KUBERNETES_WORKS}",
             "loss.seconds": 0.0,
             "loss.revisions": 0,
-            "seen.highest_revision_seen": 1000,
+            "seen.highest_observed_revision": 1000,
             "await-cluster.cluster_id": format_etcd_id(CLUSTER_ID),
             "await-cluster.endpoints": "https://cp1.example:2379 https://cp2.example:2379 https://cp3.example:2379",
         },

@@ -32,7 +32,7 @@ class World(RequestedRecovery):
         self.seen["quorum"] = QuorumStatus(status)
 
     def dispute(self) -> None:
-        self.seen["dispute"] = "no majority says whose data is right"
+        self.seen["data_conflict"] = "no majority says whose data is right"
 
     @property
     def reasons(self) -> list[str]:
