@@ -126,12 +126,12 @@ def repeat(root: Path, owner: Person, count: int) -> None:
                 for counted in ("revision", "consistent_index", "all_records", "size_bytes"):
                     record["database"][counted] -= count - number
             text = json.dumps(record, sort_keys=True, separators=(",", ":")).encode()
-            (place / own(key)).write_bytes(sign(text, place=f"{CLUSTER}/snapshots/{name}/{own(key)}"))
+            (place / own(key)).write_bytes(sign(text, record_path=f"{CLUSTER}/snapshots/{name}/{own(key)}"))
             if key == "manifest.json":
                 named = {"id": name, "digest": hashlib.sha256(text).hexdigest(), "signed_by": owner.key}
         previous = [named]
     newest = json.dumps({"cluster": CLUSTER, "snapshots": previous, "version": 1}).encode()
-    (root / "newest.json").write_bytes(sign(newest, place=f"{CLUSTER}/newest.json"))
+    (root / "newest.json").write_bytes(sign(newest, record_path=f"{CLUSTER}/newest.json"))
 
 
 def measure(name: str, command: list[str], calls: int, floor: float = 0) -> float:

@@ -176,11 +176,11 @@ class RealRig:
         if self.member.pid == self._pid:
             return
         self.node.stop_etcd()
-        self.node.put_data_back()
+        self.node.revert_data()
         if (self.directory / "wiped").exists():
             shutil.rmtree(self.member.data_dir, ignore_errors=True)
             (self.directory / "wiped").rename(self.member.data_dir)
-        self.node.restore_launch()
+        self.node.restore_launch_settings()
         self.node.start_etcd()
         self.member.wait_until_healthy()
 
@@ -225,10 +225,10 @@ class PodsRig:
 
     def bring_back(self) -> None:
         self.node.stop_etcd()
-        self.node.put_data_back()
+        self.node.revert_data()
         for part in {"member", "wal"} & {each.name for each in self.data.parent.iterdir()}:
             (self.data.parent / part).rename(self.data / part)
-        self.node.restore_launch()
+        self.node.restore_launch_settings()
         self.node.start_etcd()
         self.etcd.wait_until_ready()
 
@@ -247,16 +247,16 @@ class ProcessContract:
     def test_look_at_a_running_node_whose_kubelet_was_restarted(self, rig: Rig, node: Recovering) -> None:
         """A young etcd writes its version some seconds after its start, and no look reads what is written meanwhile."""
         assert node.restart_kubelet() is rig.has_kubelet
-        sight = next(sight for sight in (node.look() for _ in range(50)) if sight.data.peek is not None)
+        sight = next(sight for sight in (node.inspect() for _ in range(50)) if sight.data.peek is not None)
 
-        assert sight.is_running is node.etcd_runs() is rig.etcd_runs() is True
+        assert sight.is_running is node.is_etcd_running() is rig.etcd_runs() is True
         assert sight.data.directory == sight.etcd.data_dir
         assert (sight.data.exists, sight.data.has_wal, sight.data.damage) == (True, True, "")
         assert all((sight.etcd.peer_urls, sight.data.cluster_id, sight.data.member_id, sight.etcd_version))
         assert sight.data.peek.revision >= 1
         assert sight.data.peek.peer_urls[sight.data.member_id] == sight.etcd.peer_urls
         assert sight.disk
-        assert node.room()
+        assert node.free_disk_bytes()
         self.check_machine(rig, sight)
 
     def check_machine(self, rig: Rig, sight: NodeReport) -> None:
@@ -281,9 +281,9 @@ class ProcessContract:
     def test_etcd_stops_is_looked_at_and_starts_and_each_may_be_asked_again(self, rig: Rig, node: Recovering) -> None:
         """The second stop says what the first one did: the command may have been killed before it wrote that down."""
         assert (node.stop_etcd(), rig.etcd_runs(), node.stop_etcd()) == (True, False, True)
-        sight = node.look()
+        sight = node.inspect()
 
-        assert sight.is_running is node.etcd_runs() is False
+        assert sight.is_running is node.is_etcd_running() is False
         assert (sight.data.damage, sight.data.database_bytes) == ("", len(rig.database()))
         assert sight.data.peek.revision >= 1
         assert sight.data.peek.consistent_index
@@ -294,26 +294,26 @@ class ProcessContract:
     def test_etcd_is_started_to_join_until_the_same_recovery_restores_its_launch(
         self, rig: Rig, node: Recovering
     ) -> None:
-        launch = node.look().etcd
+        launch = node.inspect().etcd
         node.stop_etcd()
 
         node.start_etcd(joins={launch.member_name: launch.peer_urls})
-        node.restore_launch(recovery_id=f"{node.id}-other")
+        node.restore_launch_settings(recovery_id=f"{node.id}-other")
         assert rig.joins()
         node.stop_etcd()
-        node.restore_launch()
-        node.restore_launch()
+        node.restore_launch_settings()
+        node.restore_launch_settings()
         node.start_etcd()
 
         assert not rig.joins()
-        assert node.look().etcd == launch
+        assert node.inspect().etcd == launch
 
     def test_forced_new_cluster_is_never_started(self, rig: Rig, node: Recovering) -> None:
         """It would throw the other members out; where it stands is told, and a start does nothing."""
         node.stop_etcd()
 
         with rig.forced_new_cluster() as place:
-            assert place in node.look().etcd.forces_new_cluster
+            assert place in node.inspect().etcd.forces_new_cluster
             with pytest.raises(NodeFault, match="force-new-cluster"):
                 node.start_etcd()
             assert not rig.etcd_runs()
@@ -330,7 +330,7 @@ class DataContract:
     def test_data_is_copied_off_as_it_lies_there(self, rig: Rig, node: Recovering) -> None:
         """The database byte for byte, and all of it as a tar archive with names from the root."""
         node.stop_etcd()
-        directory, database, archive = node.look().data.directory, io.BytesIO(), io.BytesIO()
+        directory, database, archive = node.inspect().data.directory, io.BytesIO(), io.BytesIO()
 
         node.read_database(database.write)
         node.export_data(archive.write)
@@ -349,7 +349,7 @@ class DataContract:
             node.place_data(built)
         assert rig.database() == before
 
-        first, again, data = node.set_data_aside(), node.set_data_aside(), node.look().data
+        first, again, data = node.set_data_aside(), node.set_data_aside(), node.inspect().data
         shutil.rmtree(built / "member" / "wal")
         with pytest.raises(FileUnreadable):
             node.place_data(built)
@@ -358,12 +358,12 @@ class DataContract:
         assert first.endswith(f".etcd-dr-{node.id}")
         assert data.is_empty
         assert first in data.set_aside
-        assert node.put_data_back()
+        assert node.revert_data()
         assert rig.database() == before
 
     def test_data_is_placed_whole_and_once_and_what_else_lies_there_stays(self, rig: Rig, node: Recovering) -> None:
         """What was placed is never taken for what was there. Without its key etcd could not be started."""
-        key = f"{node.look().data.directory}/pki/server.key"
+        key = f"{node.inspect().data.directory}/pki/server.key"
         node.put_file(key, b"key", mode=0o600)
         node.stop_etcd()
         built, before = rig.build(), rig.database()
@@ -374,9 +374,9 @@ class DataContract:
         node.set_data_aside()
 
         assert (rig.database(), node.read(key)) == ((built / "member" / "snap" / "db").read_bytes(), b"key")
-        assert placed == again == replace(node.look().data, peek=placed.peek)
+        assert placed == again == replace(node.inspect().data, peek=placed.peek)
         assert (placed.exists, placed.has_wal) == (True, True)
-        assert (node.put_data_back(), node.put_data_back()) == (True, False)
+        assert (node.revert_data(), node.revert_data()) == (True, False)
         assert (rig.database(), node.read(key)) == (before, b"key")
 
     def test_data_that_is_gone_is_not_set_aside_and_cannot_be_read(self, rig: Rig, node: Recovering) -> None:
@@ -384,7 +384,7 @@ class DataContract:
         node.stop_etcd()
         rig.wipe()
 
-        assert (node.set_data_aside(), node.put_data_back()) == (None, False)
+        assert (node.set_data_aside(), node.revert_data()) == (None, False)
         for read in (node.read_database, node.export_data):
             with pytest.raises(NodeFault):
                 read(lambda chunk: None)
@@ -397,7 +397,7 @@ class DataContract:
         rig.delete_files()
 
         node.read_database(read.write)
-        sight = node.look()
+        sight = node.inspect()
 
         assert len(read.getvalue()) == sight.data.deleted_database_bytes == len(before)
         assert sight.is_running is True
@@ -412,9 +412,9 @@ class DataContract:
         """The database alone looks like data, and no etcd starts from it."""
         rig.delete_wal()
 
-        data = node.look().data
+        data = node.inspect().data
 
-        assert (data.is_empty, data.is_whole, data.has_deleted_open_files) == (False, False, True)
+        assert (data.is_empty, data.is_complete, data.has_deleted_open_files) == (False, False, True)
 
     def test_files_are_put_where_none_is_and_read_whole_or_not_at_all(self, node: Recovering, files: Path) -> None:
         """Names may hold what a shell would act on."""
@@ -435,7 +435,7 @@ class DataContract:
 
         assert [node.replace_file(path, b"old\0", mode=0o600) for _ in range(2)] == [True, False]
         assert (node.read(path), node.read(aside)) == (b"old\0", b"own")
-        assert [node.bring_file_back(path) for _ in range(2)] == [True, False]
+        assert [node.revert_file(path) for _ in range(2)] == [True, False]
         assert (node.read(path), node.read(f"{aside}-abandoned")) == (b"own", b"old\0")
 
     def test_file_that_was_written_since_is_not_replaced(self, node: Recovering, files: Path) -> None:
@@ -511,7 +511,7 @@ class RealProcessContract(RealNode, ProcessContract):
 
         gathered = files.gather(limits=CompanionLimits(), cancellation=CancellationSwitch())
         with contextlib.closing(opened(rig.plane.section())) as control:
-            [sight] = (Recovering(each).look() for each in control.nodes)
+            [sight] = (Recovering(each).inspect() for each in control.nodes)
 
         assert (control.platform, sight.name, sight.etcd.member_name) == (self.platform, "m1", "m1")
         assert [(file.name, file.body) for file in gathered.files] == [(f"m1{there}", body)]
@@ -526,7 +526,7 @@ class RealDataContract(RealNode, DataContract):
         node.stop_etcd()
         built = rig.build()
         rig.member.data_dir.chmod(0o750)
-        before, written_at = rig.member.data_dir.stat(), node.look().data.written_at
+        before, written_at = rig.member.data_dir.stat(), node.inspect().data.written_at
         node.set_data_aside()
 
         node.place_data(built)
@@ -571,12 +571,12 @@ class FarDataContract(RealDataContract):
         rig.plane.hosts["m1"].cut()
 
         with pytest.raises(NodeUnreachable) as raised:
-            node.look()
+            node.inspect()
         rig.plane.hosts["m1"].start()
 
         assert raised.value.retryable
         assert "ssh" in raised.value.next_step
-        assert node.look().is_running is True
+        assert node.inspect().is_running is True
 
 
 _PLACE = """
@@ -677,7 +677,7 @@ class TestStaticPod(RealProcessContract, FarDataContract):
             else:
                 undo.callback(program.rename(rig.files / "crictl").rename, program)
 
-            assert node.look().is_running is True
+            assert node.inspect().is_running is True
             with pytest.raises(NodeFault, match="etcd is still running") as raised:
                 node.stop_etcd(deadline=12)
             [command] = hint_commands(raised.value.next_step)
@@ -697,13 +697,13 @@ class TestSystemd(RealProcessContract):
         """The assertion says why to everybody else."""
         killed = rig.member.pid
         rig.member.kill()
-        wait_for(lambda: rig.member.pid not in (None, killed) and node.look().is_running is True)
+        wait_for(lambda: rig.member.pid not in (None, killed) and node.inspect().is_running is True)
         node.stop_etcd()
 
         rig.plane.start_by_hand("m1")
 
         assert not rig.etcd_runs()
-        assert any("asserts failed" in line and node.id in line for line in node.look().log_tail)
+        assert any("asserts failed" in line and node.id in line for line in node.inspect().log_tail)
 
 
 @pytest.mark.matrix
@@ -755,10 +755,10 @@ class TestPods(ProcessContract, DataContract):
     def test_log_that_was_deleted_under_etcd_is_missed(self, rig: PodsRig, node: Recovering) -> None:
         """It is missed all the same, but not known to be held open."""
         (rig.data / "wal").rename(rig.data.parent / "wal")
-        data = node.look().data
+        data = node.inspect().data
         node.stop_etcd()
 
-        assert (data.is_empty, data.is_whole, data.has_deleted_open_files) == (False, False, False)
+        assert (data.is_empty, data.is_complete, data.has_deleted_open_files) == (False, False, False)
 
     def test_secret_is_read_and_never_written(self, rig: PodsRig, node: Recovering) -> None:
         """Nor is a file of the keeper's own taken for the pod's: it would be gone with the keeper."""

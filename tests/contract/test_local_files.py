@@ -78,7 +78,7 @@ def test_place_without_room_or_that_is_not_there_is_told_at_once(tmp_path: Path,
 
 
 HOLD = """
-import sys, pathlib, etcd_dr.adapters.local_files as files
+import sys, pathlib, etcd_dr.adapters.scratch as files
 place = pathlib.Path(sys.argv[1])
 with files.DirectoryScratch(place).create(expected_bytes=1) as file:
     with files.LocalScratchDirectories(place).open(expected_bytes=1) as room:

@@ -68,7 +68,7 @@ def call(*words, **options):
 call("version", user=65534, group=65534, extra_groups=[])
 program = InstalledPrograms([home / "etcd"]).find("etcd")[-1]
 with LocalCluster(work, etcd=program.path, flags=ephemeral_member_flags(program.version)) as cluster:
-    tls, nodes = cluster.client_tls, cluster.describe_nodes(work / "nodes")
+    tls, nodes = cluster.client_tls, cluster.write_node_files(work / "nodes")
     etcd = {"endpoints": cluster.endpoints, "cacert": str(tls.ca), "cert": str(tls.certificate), "key": str(tls.key)}
     control_plane = {"platform": "local", "local": {"root": str(nodes)}}
     config = {

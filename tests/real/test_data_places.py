@@ -48,8 +48,13 @@ class FarShell(LocalShell):
 
     def stopped_node(self, data_dir: Path, **more: Any) -> ShellNode:
         launch = LaunchConfig("m1", str(data_dir), peer_urls=(), client_urls=(), **more)
-        calls = {"launch": lambda: (launch, ""), "runs": bool, "start": lambda joins: None, "restore_launch": bool}
-        return ShellNode(self, lambda visit: SimpleNamespace(visit=visit, **calls))  # type: ignore[arg-type]  # enough
+        calls = {
+            "read_launch": lambda: (launch, ""),
+            "is_running": bool,
+            "start": lambda joins: None,
+            "restore_launch": bool,
+        }
+        return ShellNode(self, lambda session: SimpleNamespace(session=session, **calls))  # type: ignore[arg-type]  # enough
 
 
 @pytest.fixture(params=["sh", "busybox"])

@@ -90,7 +90,10 @@ def watched(rig: SnapshotRig, leases: dict[int, int]) -> Iterator[Callable[[int]
         rig.cluster.members[0].wait_until(lambda: revision in events, deadline_seconds=60)
         return {number: list(each) for number, each in list(events.items()) if number <= revision}
 
-    with ThreadPoolExecutor(1) as pool, rig.connector.follow(rig.cluster.endpoints[0], since=None, deadline=60) as feed:
+    with (
+        ThreadPoolExecutor(1) as pool,
+        rig.connector.open_feed(rig.cluster.endpoints[0], since=None, deadline=60) as feed,
+    ):
         following = pool.submit(follow)
         try:
             yield up_to

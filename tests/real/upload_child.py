@@ -52,7 +52,7 @@ def main() -> None:
     spec = json.loads(sys.argv[1])
     section = StoreSection.model_validate({"name": "child", **spec["store"]})
     parts = {"clock": SystemClock(), "tokens": SystemTokens(), "events": NoEvents()}
-    context = SimpleNamespace(**parts, cancellation=CancellationSwitch(), is_awaited=False)
+    context = SimpleNamespace(**parts, cancellation=CancellationSwitch(), fail_fast=False)
     store = open_store(section, context, None)  # type: ignore[arg-type]
     if spec.get("waits_after") is None:
         store.put("warm/up", b"x", if_absent=True)  # connections, TLS and the probe are not what is measured
