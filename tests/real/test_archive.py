@@ -80,7 +80,7 @@ with LocalCluster(work, etcd=program.path, flags=ephemeral_member_flags(program.
     (work / "store").mkdir()
     (work / "etcd-dr.yaml").write_text(json.dumps(config))
     connector = GrpcEtcdConnector(EtcdSection(**etcd), clock=SystemClock())
-    connector.administer(cluster.endpoints[0]).put(b"/registry/kept", b"value", deadline=60.0)
+    connector.connect_admin(cluster.endpoints[0]).put(b"/registry/kept", b"value", deadline=60.0)
     call("snapshot", "save")
     call("snapshot", "verify", "--level", "consistent")
     for member in cluster.members:
