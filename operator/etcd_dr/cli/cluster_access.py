@@ -1,4 +1,4 @@
-"""Access to a cluster's store. Imports are deferred so that listing a directory loads no configuration models."""
+"""Access to a cluster's store. `wiring` is imported on demand, because it loads the configuration models."""
 
 from __future__ import annotations
 
@@ -10,17 +10,21 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
+from etcd_dr.adapters.stores.directory import DirectoryObjectStore
 from etcd_dr.cli.invocation import Invocation
+from etcd_dr.config import RESERVED_VARIABLES
+from etcd_dr.domain.layout import ClusterLayout
 from etcd_dr.errors import StoreFull
+from etcd_dr.ports.context import Context
+from etcd_dr.ports.object_store import ObjectStore
+from etcd_dr.workflows.archive import Archive
+from etcd_dr.workflows.clusters import choose_cluster, choose_store, find_clusters
+from etcd_dr.workflows.snapshots.index import update_index
 
 if TYPE_CHECKING:
     from etcd_dr.config.target import Target
-    from etcd_dr.domain.layout import ClusterLayout
-    from etcd_dr.ports.context import Context
     from etcd_dr.ports.etcd import EtcdConnector
-    from etcd_dr.ports.object_store import ObjectStore
     from etcd_dr.wiring.toolset import ConfiguredToolset
-    from etcd_dr.workflows.archive import Archive
 
 
 _FAST_PATH_OPTIONS = {"store", "cluster", "output", "quiet"}
@@ -82,11 +86,6 @@ def open_cluster_for_reading(invocation: Invocation) -> Iterator[ClusterAccess]:
     context = invocation.context()
     root, cluster = _plain_directory(invocation)
     if root is not None:
-        from etcd_dr.adapters.stores.directory import DirectoryObjectStore
-        from etcd_dr.domain.layout import ClusterLayout
-        from etcd_dr.workflows.archive import Archive
-        from etcd_dr.workflows.clusters import find_clusters
-
         with closing(DirectoryObjectStore(root, clock=context.clock, tokens=context.tokens)) as store:
             names = find_clusters(store, prefix="")
             if cluster in names or (cluster is None and len(names) == 1):
@@ -105,8 +104,6 @@ def _plain_directory(invocation: Invocation) -> tuple[Path | None, str | None]:
 
     The directory is None if the store option is not an unambiguous path, or if another setting could affect the store.
     """
-    from etcd_dr.config import RESERVED_VARIABLES
-
     variables = {name: value for name, value in invocation.environment.items() if name.startswith("ETCD_DR_")}
     location = invocation.options.store or variables.get("ETCD_DR_STORE", "")
     cluster = invocation.options.cluster or variables.get("ETCD_DR_CLUSTER")
@@ -138,7 +135,6 @@ def open_cluster(
     querying the etcd endpoints. Raises UsageError if the cluster is ambiguous.
     """
     from etcd_dr.wiring import layout_of
-    from etcd_dr.workflows.archive import Archive
 
     workflow_context = context or invocation.context()
     with open_selected_store(invocation.target(queries_members=by_members), workflow_context) as (target, store):
@@ -152,8 +148,6 @@ def open_cluster(
             add_free_space_hint(error, cluster, target.retention.policy)
             raise
         if archive.cache.has_changed_snapshots:
-            from etcd_dr.workflows.snapshots.index import update_index
-
             update_index(archive)
 
 
@@ -161,7 +155,6 @@ def open_cluster(
 def open_selected_store(target: Target, context: Context) -> Iterator[tuple[Target, ObjectStore]]:
     """Select a store with `choose_store`, and yield the updated target and the open store."""
     from etcd_dr.wiring import open_store, open_target_store
-    from etcd_dr.workflows.clusters import choose_store
 
     resolved = choose_store(target, open_store=lambda section: open_store(section, context, target.trust))
     with closing(open_target_store(resolved, context)) as store:
@@ -170,7 +163,6 @@ def open_selected_store(target: Target, context: Context) -> Iterator[tuple[Targ
 
 def resolve_cluster_name(target: Target, store: ObjectStore, context: Context, *, by_members: bool = False) -> str:
     """Return the name of the cluster to use. With `by_members`, etcd may be queried to identify it."""
-    from etcd_dr.workflows.clusters import choose_cluster
 
     def connect() -> EtcdConnector:
         from etcd_dr.wiring.members import connect_members

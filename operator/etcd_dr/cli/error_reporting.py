@@ -6,15 +6,13 @@ import contextlib
 import json
 import traceback
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TextIO
+from typing import TextIO
 
 from etcd_dr.cli.output import Page, ReaderGone, Screen, draw, hint_block
 from etcd_dr.documents.errors import command_error_document
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, EtcdDrError, EtcdError, LocalStorageFull
-
-if TYPE_CHECKING:
-    from etcd_dr.hint_completion import HintCompleter
+from etcd_dr.hint_completion import HintCompleter
 
 
 @dataclass(frozen=True, slots=True)

@@ -19,6 +19,7 @@ from etcd_dr.cli.output import Document, OutputFormat, PageElement, Screen, docu
 from etcd_dr.cli.process import STOP_WORDS, Process, read_user_input
 from etcd_dr.cli.progress import NoProgress, StoreRetryPrinter, create_progress
 from etcd_dr.commands import GlobalOptions
+from etcd_dr.config import RESERVED_VARIABLES
 from etcd_dr.domain.text import escape_unprintable
 from etcd_dr.errors import Cancelled, UsageError
 from etcd_dr.hint_completion import HintCompleter
@@ -159,7 +160,6 @@ class Invocation:
         variables = {name for name in self.environment if name.startswith("ETCD_DR_")}
         if path is None and not variables:
             return None
-        from etcd_dr.config import RESERVED_VARIABLES
 
         if path is None and not variables - RESERVED_VARIABLES:
             return None

@@ -17,12 +17,12 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import TYPE_CHECKING, NamedTuple, Protocol, runtime_checkable
 
+from etcd_dr.domain.snapshots.hidden import HiddenObject
 from etcd_dr.domain.snapshots.manifest import StageFacts
 from etcd_dr.ports.signatures import Signatures
 
 if TYPE_CHECKING:
     from etcd_dr.domain.retention.lifecycle import LifecycleAction
-    from etcd_dr.domain.snapshots.hidden import HiddenObject
 
 OnOmitted = Callable[[str], object]
 

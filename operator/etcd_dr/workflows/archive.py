@@ -27,6 +27,7 @@ import threading
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Mapping
+from concurrent import futures
 from dataclasses import dataclass, field, replace
 from typing import Any, Generic, TypeVar
 
@@ -355,7 +356,6 @@ def read_object_start(store: ObjectStore, key: str, *, max_bytes: int) -> bytes:
 
 
 def _read_in_parallel(read: Callable[[ItemT], ResultT], items: Iterable[ItemT]) -> list[ResultT]:
-    from concurrent import futures  # noqa: PLC0415 - loads logging, which a local listing does not need
 
     with futures.ThreadPoolExecutor(_PARALLEL_READS, thread_name_prefix="catalogue") as pool:
         return list(pool.map(read, items))

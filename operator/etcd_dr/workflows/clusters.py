@@ -13,6 +13,7 @@ from __future__ import annotations
 import shlex
 from collections import deque
 from collections.abc import Callable, Iterator
+from concurrent import futures
 from contextlib import closing, suppress
 from itertools import islice
 from typing import TYPE_CHECKING
@@ -114,8 +115,6 @@ def _query_cluster_id(connector: EtcdConnector, *, deadline: float) -> int | Non
     The endpoints are queried in parallel, each with a timeout of `deadline` seconds.
     """
 
-    from concurrent import futures  # noqa: PLC0415 - loads logging, which a local listing does not need
-
     def query(endpoint: str) -> int | None:
         with closing(connector.connect(endpoint)) as member:
             try:
@@ -135,8 +134,6 @@ def _find_by_cluster_id(
 
     Invalid markers are skipped. Raises StoreError.
     """
-
-    from concurrent import futures  # noqa: PLC0415 - loads logging, which a local listing does not need
 
     def owns(name: str) -> bool:
         marker, _ = try_read_marker(Archive(store, ClusterLayout(prefix=prefix, cluster=name), context))
