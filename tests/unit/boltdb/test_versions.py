@@ -61,13 +61,13 @@ def values(live: Iterator[tuple[bytes, bytes]]) -> dict[bytes, bytes | None]:
 
 
 OPERATIONS = st.lists(
-    st.dictionaries(st.sampled_from(KEYS), st.empty() | st.sampled_from([b"", b"1", b"2" * 900]), min_size=1),
+    st.dictionaries(st.sampled_from(KEYS), st.none() | st.sampled_from([b"", b"1", b"2" * 900]), min_size=1),
     max_size=25,
 )
 
 
 @settings(max_examples=settings.default.max_examples // 2)
-@given(OPERATIONS, st.floats(0, 1), st.empty() | st.integers(0, 6), st.booleans())
+@given(OPERATIONS, st.floats(0, 1), st.none() | st.integers(0, 6), st.booleans())
 def test_file_says_what_was_written(
     operations: list[dict[bytes, bytes | None]], compacted_at: float, removes: int | None, keeps_deletions: bool
 ) -> None:

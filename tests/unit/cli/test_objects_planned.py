@@ -41,7 +41,7 @@ def ended(outcome: ObjectOutcome, way_on: str = "") -> dict[str, Any]:
 
 
 def tried(message: str, *, is_rejected: bool = False) -> dict[str, Any]:
-    return {"tried": {SECRET.identity: DryRunResult(message, is_rejected)}}
+    return {"dry_run_results": {SECRET.identity: DryRunResult(message, is_rejected)}}
 
 
 # What differs from an account in which all is settled, the exit status, and whether the Secret is told as left out.
@@ -50,8 +50,8 @@ ENDS = {
     "a word is needed": (planned(ObjectAction.ASK, required_approval=RestoreApproval.EMPTY_VOLUMES), 1, True),
     "it is refused, and all else created": (planned(ObjectAction.REFUSED) | ended(ObjectOutcome.CREATED), 1, True),
     "an old state cannot be given": (planned(ObjectAction.CHANGED, is_overwrite_requested=True), 1, True),
-    "a definition came back empty": ({"kept_away": {"crd/widgets.example.com": (SECRET,)}}, 1, False),
-    "a name was found nowhere": ({"unmet": {"namespace/cart": ""}}, 1, False),
+    "a definition came back empty": ({"missing_contents": {"crd/widgets.example.com": (SECRET,)}}, 1, False),
+    "a name was found nowhere": ({"not_found": {"namespace/cart": ""}}, 1, False),
     **{each: (ended(ObjectOutcome(each)), 1, False) for each in ("failed", "gone-again", "changed-since")},
     "it exists": (ended(ObjectOutcome.EXISTS), 0, False),
     "it exists, and a person has to choose": (ended(ObjectOutcome.EXISTS, "kubectl scale"), 1, False),

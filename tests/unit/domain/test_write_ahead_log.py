@@ -112,7 +112,7 @@ def test_update_is_read_alike_in_every_form(size: int) -> None:
         step, raw = read(txn([seen], [put(KEY, value)], otherwise))
 
         [written] = step.then
-        assert raw[written.place : written.place + written.size_bytes] == value
+        assert raw[written.value_offset : written.value_offset + written.size_bytes] == value
         assert (written.key, written.digest, written.lease) == (KEY, hash(value), 0)
         assert (step.conditions, step.otherwise) == ((WalCompare(KEY, 2, 0, 70_000, is_range=False),), ())
 

@@ -41,20 +41,20 @@ def test_of_several_keys_of_one_name_the_right_one_is_found(provider: str, read:
     """What is sealed may hold colons and line ends, and the wrong key may leave a padding that looks right."""
     values = read((provider, "key1", WRONG), (provider, "key1", RIGHT))
 
-    assert {values.open(KEY, seal(provider, RIGHT, nonce=nonce)) for nonce in range(256)} == {VALUE}
+    assert {values.decrypt(KEY, seal(provider, RIGHT, nonce=nonce)) for nonce in range(256)} == {VALUE}
 
 
 @pytest.mark.parametrize("provider", PROVIDERS)
 def test_value_that_no_key_opens_closes_no_other(provider: str, read: Read) -> None:
     """It comes back as it was, and its reason is told: another key of that name, or damage down to nothing."""
     told: dict[str, type] = {}
-    values = read((provider, "key1", RIGHT), on_closed=lambda each, error: told.update({each.name: type(error)}))
+    values = read((provider, "key1", RIGHT), on_failure=lambda each, error: told.update({each.name: type(error)}))
     sealed = seal(provider, RIGHT)
     damaged = {"foreign": seal(provider, WRONG), "cut": sealed[:-1], "empty": sealed[: sealed.index(b"key1:") + 5]}
     closed = {**damaged, "unknown": seal(provider, RIGHT, name="key2")}
 
-    assert {name: values.open(KEY[:-1] + name.encode(), value) for name, value in closed.items()} == closed
-    assert values.open(KEY, sealed) == VALUE
+    assert {name: values.decrypt(KEY[:-1] + name.encode(), value) for name, value in closed.items()} == closed
+    assert values.decrypt(KEY, sealed) == VALUE
     assert told == {**dict.fromkeys(damaged, DecryptionFailed), "unknown": ConfigError}
 
 
@@ -69,7 +69,7 @@ CLOSED = {
 
 @rows("value", CLOSED)
 def test_what_has_no_key_here_comes_back_as_it_is(value: bytes, read: Read) -> None:
-    assert read(("aesgcm", "key1", RIGHT)).open(KEY, value) == value
+    assert read(("aesgcm", "key1", RIGHT)).decrypt(KEY, value) == value
 
 
 NO_TEXTS = ["2026-03-09", "2026-03-09T09:46:54Z", "007", "12:30:45", "1e3", "yes", "null", "0x10"]
@@ -91,7 +91,7 @@ def test_key_may_have_any_name(name: str, provider: str, read: Read) -> None:
     """k3s and RKE2 name rotated keys by their time. A key whose name begins alike is in nobody's way."""
     values = read((provider, name.partition(":")[0], WRONG), (provider, name, RIGHT))
 
-    assert values.open(KEY, seal(provider, RIGHT, name=name)) == VALUE
+    assert values.decrypt(KEY, seal(provider, RIGHT, name=name)) == VALUE
 
 
 SECRET = b64encode(RIGHT).decode()
@@ -101,7 +101,7 @@ AS_JSON = json.dumps(yaml.safe_load(KEYS), indent="\t")
 
 @pytest.mark.parametrize("name", NO_TEXTS)
 def test_name_without_quotes_is_the_text_that_stands_there(name: str, read: Read) -> None:
-    assert read(KEYS.replace("key1", name).encode()).open(KEY, seal("aescbc", RIGHT, name=name)) == VALUE
+    assert read(KEYS.replace("key1", name).encode()).decrypt(KEY, seal("aescbc", RIGHT, name=name)) == VALUE
 
 
 FILES = {
@@ -121,7 +121,7 @@ FILES = {
 
 @rows("content", FILES)
 def test_file_is_read_as_the_api_server_reads_it(content: bytes, read: Read) -> None:
-    assert read(content).open(KEY, seal("aescbc", RIGHT)) == VALUE
+    assert read(content).decrypt(KEY, seal("aescbc", RIGHT)) == VALUE
 
 
 NO_SECRETS = {

@@ -123,7 +123,7 @@ def test_restart_of_the_kubelet_that_hangs_is_told_before_the_time_is_over(tmp_p
 class SlowShell:
     """Implements Shell: logs in for two seconds, says the clock, and half a second later the rest."""
 
-    node, place, login = "cp1", "ssh cp1", "ssh cp1"
+    node, location, login = "cp1", "ssh cp1", "ssh cp1"
 
     def __init__(self, ahead_seconds: int) -> None:
         self.clock, self._ahead = FakeClock(), ahead_seconds

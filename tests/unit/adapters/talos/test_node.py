@@ -28,7 +28,7 @@ class Connection:
         self._answer = answer
         self.metadata: dict[str, str] = {}
 
-    def ask(self, *_: object, **__: object) -> Any:
+    def invoke(self, *_: object, **__: object) -> Any:
         return self._answer
 
     def __str__(self) -> str:

@@ -40,7 +40,7 @@ def ballots(draw: st.DrawFn) -> QuorumCounts:
     behind = draw(st.integers(0, answering))
     asked = draw(st.integers(0, voters)) if anybody else 0
     return QuorumCounts(
-        voters=draw(st.one_of(st.empty(), st.just(voters))) if anybody else None,
+        voters=draw(st.one_of(st.none(), st.just(voters))) if anybody else None,
         responding=answering,
         agreeing=agreeing,
         reads_attempted=asked,

@@ -71,7 +71,7 @@ class Store:
             if has_database
             else {}
         )
-        known |= {} if since else {"begin": 1}
+        known |= {} if since else {"start_revision": 1}
         return replay_wal([each for each in steps if each is not None], KeyStates({}, is_complete=not since), **known)
 
 

@@ -49,8 +49,8 @@ def report(
     *there: Snapshot, now: str = "2026-12-05", since: str = "2026-10-01", keep_last: int = 0, **facts: object
 ) -> Callable[[], MonthlyReport]:
     """Return what makes the report of November with an RPO of 25 hours."""
-    catalog = facts.pop("catalogue", None) or catalog_of(*there)
-    kept_at = tuple(each.taken_at for each in catalog.everything)
+    catalog = facts.pop("catalog", None) or catalog_of(*there)
+    kept_at = tuple(each.taken_at for each in catalog.all_snapshots)
     known = MonthFacts(
         month=NOVEMBER, now=moment(now), catalog=catalog, monitored_since=moment(since), retained_times=kept_at, **facts
     )
@@ -94,7 +94,7 @@ DOUBTED = {"gaps": 0, "taken": 25, "unsigned": 5, "unknown": 1}
 REPORTS = {
     "a plain yes needs backups, proofs, a drill and no gap": (
         report(*DAILY, drills=((str(DAILY[9].id), DRILL),)),
-        {"answer": ReportVerdict.YES}
+        {"verdict": ReportVerdict.YES}
         | {
             "summary": (
                 "Backups were taken, verified and restored: 30 taken, 30 verified, 1 of 1 drill passed. No gaps in "
@@ -110,23 +110,23 @@ REPORTS = {
         report(*HOLED),
         {"summary": f"{UNDRILLED}: 25 taken, 25 verified. There was one gap in coverage, lasting 4 d 23 h."},
     ),
-    "a month without a backup": (report(DAILY[0]), {"answer": ReportVerdict.NO}),
-    "whatever retention removes": (report(DAILY[0], keep_last=1), {"answer": ReportVerdict.NO}),
-    "a cluster that is younger than the month": (report(since="2026-12-01"), {"answer": ReportVerdict.UNKNOWN}),
+    "a month without a backup": (report(DAILY[0]), {"verdict": ReportVerdict.NO}),
+    "whatever retention removes": (report(DAILY[0], keep_last=1), {"verdict": ReportVerdict.NO}),
+    "a cluster that is younger than the month": (report(since="2026-12-01"), {"verdict": ReportVerdict.UNKNOWN}),
     "what nobody vouches for is no evidence and makes no gap": (
         UNSIGNED_ONES,
-        {"answer": ReportVerdict.UNKNOWN, "taken": 0, "unsigned": 30, "gaps": 0}
+        {"verdict": ReportVerdict.UNKNOWN, "taken": 0, "unsigned": 30, "gaps": 0}
         | {"summary": "There is no evidence of backups, because the 30 backups found have no trusted signature."},
     ),
     "a removed one counts by a line that somebody vouches for": (
         report(*HOLED, removed=lines()),
-        {"gaps": 0, "unknown": 0, "taken": 30, "kept": 25, "signers": {"operator@prod": 5}},
+        {"gaps": 0, "unknown": 0, "taken": 30, "retained": 25, "signers": {"operator@prod": 5}},
     ),
     "forged lines fill no gap": (report(*HOLED, removed=lines(UNSIGNED)), DOUBTED),
     "nor do lines about unsigned ones": (report(*HOLED, removed=lines(was_vouched_for=False, proofs=[])), DOUBTED),
     "one that vanished is named once and is no gap": (
         report(catalog=VANISHED, removed=(line_of(LOST, UNSIGNED),)),
-        {"answer": ReportVerdict.YES_BUT, "unsigned": 0, "gaps": 0}
+        {"verdict": ReportVerdict.YES_BUT, "unsigned": 0, "gaps": 0}
         | {"vanished": (ExcludedSnapshot(str(LOST.id), "referenced by newest.json"),)},
     ),
     "signed backups need no remark": (report(*map(signed, DAILY)), {"remarks": 0}),
@@ -137,7 +137,7 @@ REPORTS = {
     ),
     "backups that were imported later tell of no gaps": (
         report(*IMPORTED, since="2026-12-03"),
-        {"answer": ReportVerdict.YES_BUT, "taken": 30, "history": None}
+        {"verdict": ReportVerdict.YES_BUT, "taken": 30, "history": None}
         | {"summary": f"{UNDRILLED}: 30 taken, 30 verified. It is unknown whether there were gaps in coverage."},
     ),
 }

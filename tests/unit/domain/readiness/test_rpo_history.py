@@ -66,7 +66,7 @@ def of_a_day(*taken: int, doubtful: tuple[int, ...] = (), lines_since: int = -50
 HISTORIES = {
     "a gap is missed for what exceeds the objective": (
         history(0, 5, now=6),
-        {"kept": 3, "missed": 3, "unknown": 0, "worst": 5, "breaches": 1, "share": 0.5},
+        {"met": 3, "missed": 3, "unknown": 0, "worst": 5, "breaches": 1, "share": 0.5},
     ),
     "the budget is what may be missed less what was": (
         history(*range(0, 51, 2), *range(56, 99, 2), now=100, window=100),
@@ -85,11 +85,11 @@ HISTORIES = {
     "so is an empty store since snapshots are due": (history(since=0, now=24), {"missed": 22}),
     "only the window counts": (
         history(0, 216, now=217, window=24),
-        {"since": 193, "missed": 23, "kept": 1, "worst": 216},
+        {"since": 193, "missed": 23, "met": 1, "worst": 216},
     ),
     "a gap that retention may have made proves nothing": (
         history(23, 47, 71, 72, 73, 74, 75, now=76, keep_last=4, keep_daily=7),
-        {"missed": 0, "unknown": 44, "kept": 9, "share": 1, "known_share": 9 / 53, "worst": 1},
+        {"missed": 0, "unknown": 44, "met": 9, "share": 1, "known_share": 9 / 53, "worst": 1},
     ),
     "a gap among those that it keeps is missed": (
         history(0, 72, 77, now=77, keep_within=12 * HOUR),
@@ -99,10 +99,10 @@ HISTORIES = {
         history(0.5, 1.5, 4.5, 5.5, now=6, rpo=1, keep_hourly=24),
         {"missed": 1.5, "unknown": 0.5, "breaches": 1, "worst": 2.5},
     ),
-    "the present loss is certain": (history(0, now=5, keep_yearly=1), {"kept": 2, "missed": 3, "unknown": 0}),
+    "the present loss is certain": (history(0, now=5, keep_yearly=1), {"met": 2, "missed": 3, "unknown": 0}),
     "a day has its own hours of a longer gap": (of_a_day(-4, 27), {"missed": 24, "unknown": 0, "worst": 28}),
     "what was removed without a line may have helped": (of_a_day(0, 24, lines_since=12), {"unknown": 12, "worst": 12}),
-    "so may one that cannot be judged": (of_a_day(0, 24, doubtful=(8,)), {"kept": 2, "missed": 20, "unknown": 2}),
+    "so may one that cannot be judged": (of_a_day(0, 24, doubtful=(8,)), {"met": 2, "missed": 20, "unknown": 2}),
 }
 
 

@@ -51,7 +51,7 @@ def test_snapshot_that_nobody_vouches_for_is_never_proposed() -> None:
     assert choice.snapshot == good
     assert "skipped 1 newer snapshot" in choice.reasons[0]
     assert none.snapshot is None
-    assert "--trust-unsigned ID" in none.terms.obstacle
+    assert "--trust-unsigned ID" in none.preconditions.obstacle
 
 
 def test_newer_snapshot_that_vanished_is_named_before_an_older_one_is_restored() -> None:
@@ -64,7 +64,7 @@ def test_newer_snapshot_that_vanished_is_named_before_an_older_one_is_restored()
 
     assert choice.snapshot == older
     assert f"{newer.id} is missing" in choice.reasons[0]
-    assert f"{newer.id} is missing" in none.terms.obstacle
+    assert f"{newer.id} is missing" in none.preconditions.obstacle
 
 
 def test_signed_snapshots_are_not_restored_in_silence_where_no_signer_is_named() -> None:

@@ -186,7 +186,7 @@ policies = st.builds(
     keep_weekly=counts,
     keep_monthly=counts,
     keep_yearly=counts,
-    keep_within=st.empty() | st.timedeltas(timedelta(0), timedelta(days=400)),
+    keep_within=st.none() | st.timedeltas(timedelta(0), timedelta(days=400)),
     min_restore_points=counts,
     time_zone=st.sampled_from([UTC, ZoneInfo("Europe/Berlin"), ZoneInfo("Asia/Kathmandu"), ZoneInfo("Pacific/Apia")]),
 )

@@ -66,7 +66,7 @@ def survey(step: str = "3.5.36 3.6", m1: MemberRecords | None = None, *, m2: str
         MemberUpgradeFacts("m2", member_id("m2"), EtcdVersion.parse(m2 or running)),
         MemberUpgradeFacts("m3", member_id("m3"), version),
     ]
-    known: dict[str, Any] = {"kept": kept(), "has_store": True, "cluster": ClusterCheck(observed), **more}
+    known: dict[str, Any] = {"rollback_snapshot": kept(), "has_store": True, "cluster": ClusterCheck(observed), **more}
     return UpgradeFacts(
         parse_upgrade_target(to, platform=commands), version, members, commands, requested_version=to, **known
     )

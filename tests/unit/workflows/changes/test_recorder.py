@@ -284,7 +284,7 @@ def test_nothing_grows_over_a_time_that_nobody_saw_and_nothing_is_left_on_disk(w
 
 
 def test_nothing_is_stored_until_there_is_a_snapshot_to_go_behind(world: RecorderWorld) -> None:
-    assert bend(world, "writer.stretch=None; add").put() == ""
+    assert bend(world, "writer.base_snapshot_id=None; add").put() == ""
 
     world.writer.set_base(STRETCH, previous=None)
 

@@ -86,7 +86,7 @@ def test_deleted_namespace_is_found_as_it_was_before_it_began_to_go(cluster: Clu
 
     assert contents(gone) == contents(cluster.find(find_before_deletion)) == {"a": "good", "b": "good"}
     assert [each.labels for each in gone.objects if each.kind == "Namespace"] == [TEAM]
-    assert {deletion.went_with for deletion in gone.deletions.values()} == {"namespace shop", ""}
+    assert {deletion.deleted_with for deletion in gone.deletions.values()} == {"namespace shop", ""}
 
 
 def test_deletion_that_began_before_the_compaction_is_undone(cluster: Cluster) -> None:
@@ -128,7 +128,7 @@ def test_what_went_with_its_owner_comes_back_with_it(cluster: Cluster) -> None:
     gone = cluster.find(find_deleted, named("root", "shop"))
 
     assert contents(alive) == contents(gone) == {"root": "1", "child": "1", "leaf": "1"}
-    assert [each.went_with for each in gone.deletions.values()] == ["", "configmap/root", "configmap/child"]
+    assert [each.deleted_with for each in gone.deletions.values()] == ["", "configmap/root", "configmap/child"]
 
 
 def test_snapshot_has_what_was_deleted_by_itself_only_by_name(cluster: Cluster) -> None:
@@ -151,7 +151,7 @@ def test_versions_of_an_object_go_back_to_the_compaction(cluster: Cluster) -> No
 
     [versions] = cluster.find(versions_of, named("a")).values()
 
-    assert [(each.writes, each.found is None) for each in versions] == [(0, True), (3, False), (2, False)]
+    assert [(each.writes, each.stored is None) for each in versions] == [(0, True), (3, False), (2, False)]
 
 
 def test_sealed_values_are_opened_with_their_key_or_told_by_its_name(cluster: Cluster) -> None:

@@ -215,7 +215,7 @@ def run(world: SlotWorld, name: str, fencing: int | None) -> Iterator[str]:
 
 @settings(max_examples=3 * settings.default.max_examples)
 @given(
-    fencings=st.lists(st.empty() | st.integers(1, 4), min_size=2, max_size=4),
+    fencings=st.lists(st.none() | st.integers(1, 4), min_size=2, max_size=4),
     order=st.lists(st.tuples(st.integers(0, 3), st.sampled_from(["step", "step", "step", "die"])), max_size=40),
 )
 def test_one_snapshot_comes_of_a_slot(fencings: list[int | None], order: list[tuple[int, str]]) -> None:

@@ -115,7 +115,7 @@ def pods(number: int, *more: PodManifest) -> ProbeResult[tuple[PodManifest, ...]
 def node(number: int, **more: Any) -> NodeReport:
     """A healthy node, with some evidence of its own."""
     healthy: dict[str, Any] = {
-        "place": f"ssh 10.0.0.{number}",
+        "location": f"ssh 10.0.0.{number}",
         "login": f"ssh 10.0.0.{number}",
         "hostname": f"cp{number}",
         "clock": ClockReading(0.2, 0.6),
@@ -129,7 +129,7 @@ def node(number: int, **more: Any) -> NodeReport:
         "containers": ProbeResult((ContainerStatus("etcd", "CONTAINER_RUNNING"),)),
         "is_running": True,
         "process_uid": 0,
-        "apiserver_runs": True,
+        "is_apiserver_running": True,
         "listening": frozenset({22, 2379, 2380, 6443}),
         "data": data(number),
         "disk": ROOM,
@@ -190,7 +190,7 @@ NO_CONFIG: dict[str, Any] = {
     **DOWN,
     "etcd": None,
     "data": None,
-    "why_unknown": "etcd is started with --config-file /etc/etcd.yml, which does not exist",
+    "unknown_reason": "etcd is started with --config-file /etc/etcd.yml, which does not exist",
     "config_fault": ConfigFileFault("/etc/etcd.yml", "does not exist", is_missing=True),
 }
 LOGLESS = data(3, has_wal=False, damage="there is a database and no WAL")
