@@ -126,7 +126,7 @@ def test_bent_encryption_file_is_read_or_a_mistake_of_the_configuration(tmp_path
 
 NAMES = st.sampled_from(["providers", "aescbc", "keys", "name", "secret"])
 TREES = st.recursive(
-    st.empty() | st.booleans() | st.integers(-1, 9) | st.text(max_size=4),
+    st.none() | st.booleans() | st.integers(-1, 9) | st.text(max_size=4),
     lambda inner: st.lists(inner, max_size=3) | st.dictionaries(NAMES, inner, max_size=3),
     max_leaves=12,
 )

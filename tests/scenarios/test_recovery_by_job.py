@@ -147,7 +147,7 @@ def test_keys_that_open_other_snapshots_are_never_passed_on(claim: Claim, tmp_pa
 
 def test_pod_is_waited_for_only_while_it_may_come_to_work() -> None:
     old = pod(terminated={"exitCode": 1, "message": "python3: No module named etcd_dr.adapters.fetcher\n"})
-    making, pulling = (pod(items={"reason": reason}) for reason in ("ContainerCreating", "ErrImagePull"))
+    making, pulling = (pod(waiting={"reason": reason}) for reason in ("ContainerCreating", "ErrImagePull"))
     pods = [None, making, pod(running={}), pulling]
     assert [bool(check_job_pod(each, seconds=1)) for each in pods] == [False, False, False, True]
     assert [bool(check_job_pod(each, seconds=500)) for each in pods] == [True, True, False, True]
