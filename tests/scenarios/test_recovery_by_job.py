@@ -43,9 +43,9 @@ class Claim:
         self.is_interrupted, self.format = False, fetcher.FORMAT
         self.holds(PLAIN)
         pods: Any = SimpleNamespace(api=self, namespace="shop", path_of=str)
-        serve: Any = lambda at: SimpleNamespace(
+        serve: Any = lambda at: SimpleNamespace(  # noqa: E731
             session=at, data_directory=lambda: DataDirectory(at, f"{self.root}/etcd")
-        )  # noqa: E731
+        )
         shell = LocalShell("etcd-0", location="", cancellation=CancellationSwitch())
         section = PodsSection(statefulset="etcd", image="etcd-dr:1")
         keeper = lambda: {"metadata": {"labels": {}}, "spec": {"containers": [{"volumeMounts": []}], "volumes": []}}  # noqa: E731
