@@ -79,7 +79,6 @@ def main() -> int:
 
 
 def missing_sources(install_dir: InstallDirectory, selection: ToolSelection) -> list[str]:
-    """Return the names of the sources that are usable on this machine and not installed yet."""
     sources: list[str] = []
     if shutil.which("apt-get") and install_dir.installed_from("wheel") is None:
         sources += [f"debian-{name}" for name in (*selection.suites, *selection.programs)]
@@ -97,7 +96,6 @@ def missing_sources(install_dir: InstallDirectory, selection: ToolSelection) -> 
 
 
 def fetch_prebuilt(install_dir: InstallDirectory, selection: ToolSelection) -> None:
-    """Download the prebuilt programs. Fall back to the etcd wheel if Debian provides no etcd."""
     sources = missing_sources(install_dir, selection)
     programs = tuple(name for name in selection.programs if f"debian-{name}" in sources)
     suites = [suite for suite in selection.suites if f"debian-{suite}" in sources]
@@ -139,7 +137,6 @@ def _unpack_debian(install_dir: InstallDirectory, suites: list[str], programs: t
 
 
 def fetch_optional(install_dir: InstallDirectory, built_etcds: tuple[str, ...]) -> None:
-    """Download Chromium and the Kubernetes schemas. If Go is installed, also build etcd and age."""
     if _should_fetch_chromium(install_dir):
         try_fetch(install_dir, chromium_bundle.NAME, lambda: chromium_bundle.fetch(install_dir))
     if install_dir.installed_from(f"wheel-{kubernetes_schemas.NAME}") is None:
@@ -163,13 +160,11 @@ def fetch_optional(install_dir: InstallDirectory, built_etcds: tuple[str, ...]) 
 
 
 def _should_fetch_chromium(install_dir: InstallDirectory) -> bool:
-    """Return whether Chromium is missing and apt is available to download it."""
     is_installed = shutil.which(chromium_bundle.NAME) or install_dir.installed_from(chromium_bundle.SOURCE)
     return not is_installed and shutil.which("apt-get") is not None
 
 
 def try_fetch(install_dir: InstallDirectory, source: str, fetch: Callable[[], list[Path]]) -> None:
-    """Run one download and log the result. An unavailable source is logged and otherwise ignored."""
     started_at = time.monotonic()
     try:
         entries = fetch()

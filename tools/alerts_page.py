@@ -1,7 +1,5 @@
-"""Generate docs/reference/alerts.md from the chart's alerting rules: `python -m tools.alerts_page`.
-
-The page shows the `# When` comment above each alert and the chart values that its rule uses. A test fails if the page
-is out of date.
+"""Generate docs/reference/alerts.md from the chart's alerting rules and their `# When` comments: `python -m
+tools.alerts_page`.
 """
 
 from __future__ import annotations

@@ -76,11 +76,7 @@ def build(
     max_glibc: str | None = None,
     level: int = 12,
 ) -> Path:
-    """Build the archive in `dist` and return its path. The build takes several minutes.
-
-    `level` is the zstd compression level. The highest levels take minutes longer and save only about 1 MB. Raises
-    ToolError if the build fails.
-    """
+    """Build the archive in `dist`. The highest zstd levels take minutes longer and save only about 1 MB."""
     dist = dist.absolute()
     dist.mkdir(parents=True, exist_ok=True)
     target = dist / f"{NAME}-linux-{ARCHITECTURE}.tar.zst"
@@ -109,7 +105,6 @@ def build(
 
 
 def required_glibc(directory: Path) -> tuple[int, int]:
-    """Return the highest glibc version that any ELF file in the directory requires."""
     versions = []
     for path in directory.rglob("*"):
         if not path.is_file():
@@ -121,7 +116,6 @@ def required_glibc(directory: Path) -> tuple[int, int]:
 
 
 def build_python_tree(target: Path, scratch: Path, environ: Mapping[str, str]) -> None:
-    """Create a relocatable Python installation with etcd-dr and its dependencies."""
     python = environ.get("PYTHON") or sys.executable
     (scratch / "_manylinux.py").write_text(_MANYLINUX_MODULE)
     run(

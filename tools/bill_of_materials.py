@@ -39,7 +39,6 @@ _SOURCE = "https://github.com/etcd-dr/etcd-dr"
 
 
 def write_sbom(archive: Path, target: Path, *, version: str, commit: str, committed_at: int) -> None:
-    """Write the SBOM of a `.tar.zst` archive. Raises ToolError if Go is missing or cannot read a binary."""
     application = _component("github", "etcd-dr/etcd-dr", f"v{version}", kind=ComponentType.APPLICATION)
     application.version = version
     source_url = f"{_SOURCE}/tree/{commit}"
@@ -62,7 +61,6 @@ def write_sbom(archive: Path, target: Path, *, version: str, commit: str, commit
 
 
 def _scan_components(archive: Path, scratch: Path) -> Iterator[tuple[Component, list[Component]]]:
-    """Yield Python, OpenSSL, each Python package and each etcd binary in the archive, with their dependencies."""
     with zstandard.open(archive, "rb") as unpacked, tarfile.open(fileobj=unpacked, mode="r|") as packed:
         for member in packed:
             path = Path(member.name)
@@ -98,7 +96,6 @@ def _python_component(metadata: Message) -> Component:
 
 
 def _etcd_components(program: Path) -> tuple[Component, list[Component]]:
-    """Return the component for an etcd binary and the components for its Go modules."""
     [installed] = InstalledPrograms([program.parent]).find(program.name)
     modules = parse_go_modules(run("go", "version", "-m", program))
     etcd = _component("github", "etcd-io/etcd", f"v{installed.version}", kind=ComponentType.APPLICATION)
@@ -106,7 +103,6 @@ def _etcd_components(program: Path) -> tuple[Component, list[Component]]:
 
 
 def parse_go_modules(output: str) -> dict[str, str]:
-    """Parse the output of `go version -m` into a mapping from module name to version."""
     first, *lines = output.splitlines()
     modules = {"stdlib": first.rpartition(": go")[2].split()[0]}
     previous_module = ""

@@ -46,15 +46,10 @@ _HEADER = (
 class ValueFormat:
     """The validation rules for one format of configuration value, such as a duration.
 
-    Attributes:
-        pattern: A regular expression that every valid value matches.
-        message: The error text, which is printed after the field's path and value.
-        valid_examples: Values that a field of this format accepts.
-        invalid_examples: Values that a field of this format rejects.
-        special_cases: Patterns of common errors, such as a sixth cron field, with messages that override `message`.
-        separator: A pattern that splits a string into values. Its capture group is part of the next value.
-        multiple_of: For a duration, the number of seconds by which it must be divisible.
-        is_secret: Whether to omit the value from messages, because it may be a misplaced secret.
+    - `special_cases` maps patterns of common errors to messages that override `message`.
+    - `separator` splits a string into values. Its capture group is part of the next value.
+    - `multiple_of` is in seconds.
+    - `is_secret` omits the value from messages, because it may be a misplaced secret.
     """
 
     pattern: str
@@ -211,7 +206,6 @@ def _time_zone_pattern() -> str:
 
 
 def _seconds_by_unit() -> dict[str, float]:
-    """Return the length in seconds of each duration unit that etcd-dr accepts."""
     seconds = {}
     for unit in _CANDIDATE_UNITS:
         with suppress(ValueError):
@@ -537,14 +531,11 @@ _FORMAT_OVERRIDES: dict[str, Any] = {
 
 
 class _NoAliasDumper(yaml.SafeDumper):
-    """A YAML dumper that repeats values instead of using anchors and aliases."""
-
     def ignore_aliases(self, _data: Any) -> bool:
         return True
 
 
 def checks_text() -> str:
-    """Return the contents of checks.yaml."""
     formats = _value_formats()
     values = yaml.safe_load((CHECKS.parents[1] / "values.yaml").read_text(encoding="utf-8"))
     checks = {
@@ -612,7 +603,6 @@ def _has_format(value_format: ValueFormat, section: type[Section], field: str) -
 
 
 def _matches_examples(section: type[Section], field: str, *, valid: Iterable[str], invalid: Iterable[str]) -> bool:
-    """Return whether a field accepts all valid examples and rejects all invalid examples."""
     errors_for_valid = [_error_locations(section, field, text) for text in valid]
     if any((field,) in locations for locations in errors_for_valid):
         return False
@@ -620,7 +610,6 @@ def _matches_examples(section: type[Section], field: str, *, valid: Iterable[str
 
 
 def _error_locations(section: type[Section], field: str, text: str) -> set[tuple[int | str, ...]]:
-    """Validate a section with only this field set, and return the error locations. Missing fields are ignored."""
     is_list = get_origin(section.model_fields[field].annotation) is tuple
     try:
         section.model_validate({field: [text] if is_list else text})

@@ -35,14 +35,12 @@ class Rendering:
     namespace: str
 
     def text(self, helm: Path) -> str:
-        """Render the current chart and return the manifest, including its header comment."""
         values_path = self.values.relative_to(_PROJECT)
         rendered = render(helm, CHART, values=self.values, namespace=self.namespace)
         return _HEADER.format(values=values_path, namespace=self.namespace) + rendered
 
 
 def render(helm: Path, chart: Path, *, values: Path, namespace: str) -> str:
-    """Return the output of `helm template` for a chart directory or package."""
     command = ["template", "etcd-dr", chart, "--no-hooks", "--namespace", namespace, "--values", values]
     command += ["--kube-version", _KUBERNETES_VERSION]
     with tempfile.TemporaryDirectory() as home:
@@ -56,7 +54,6 @@ def render(helm: Path, chart: Path, *, values: Path, namespace: str) -> str:
 
 
 def renderings() -> Iterator[Rendering]:
-    """Yield the renderings that are committed to the repository."""
     for values in sorted((_PROJECT / "deploy" / "examples").glob("*.yaml")):
         manifest = _PROJECT / "deploy" / "manifests" / values.name
         yield Rendering(values, manifest, _NAMESPACES.get(values.stem, "etcd-dr"))

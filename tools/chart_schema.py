@@ -1,7 +1,7 @@
 """Generate charts/etcd-dr/values.schema.json: `python -m tools.chart_schema`.
 
 The schema for `config` is derived from the configuration model, so Helm rejects unknown keys before it installs
-anything. This module defines the schema for the other values. A test fails if the file is out of date.
+anything.
 """
 
 from __future__ import annotations
@@ -213,7 +213,6 @@ def sections_with_defaults(
 
 
 def schema_text() -> str:
-    """Return the contents of values.schema.json."""
     config = _simplify(Config.model_json_schema(ref_template="#/$defs/{model}"))
     definitions = config.pop("$defs")
     for section in sections():
@@ -259,7 +258,6 @@ def _explain_unknown_keys(schema: Any) -> Any:
 
 
 def sections(section: type[Section] = Config) -> Iterator[type[Section]]:
-    """Yield a section class and all nested section classes."""
     yield section
     for field in section.model_fields.values():
         if nested := find_section_type(field.annotation):
@@ -267,21 +265,18 @@ def sections(section: type[Section] = Config) -> Iterator[type[Section]]:
 
 
 def find_section_type(annotation: object) -> type[Section] | None:
-    """Return the section class in a type annotation, looking inside lists and unions, or None if it has no section."""
     if isinstance(annotation, type) and issubclass(annotation, Section):
         return annotation
     return next((section for argument in get_args(annotation) if (section := find_section_type(argument))), None)
 
 
 def _accepts_single_string(section: type[Section], field: str) -> bool:
-    """Return whether a list of strings may be written as one string, such as comma-separated endpoints."""
     return find_section_type(section.model_fields[field].annotation) is None and _accepts_as_list(
         section, field, "text"
     )
 
 
 def _accepts_single_mapping(section: type[Section], field: str) -> bool:
-    """Return whether a list of sections may be written as a single mapping."""
     contains_sections = find_section_type(section.model_fields[field].annotation) is not None
     return contains_sections and _accepts_as_list(section, field, {"name": "text"})
 
@@ -313,10 +308,7 @@ def _simplify(schema: Any) -> Any:
 
 
 def _simplify_nullable(schema: dict[str, Any]) -> dict[str, Any]:
-    """Rewrite `anyOf: [X, null]` as an equivalent schema without `anyOf`.
-
-    With `anyOf`, Helm would follow every error in X with a second error that the value is not null.
-    """
+    """Rewrite `anyOf: [X, null]`, because Helm would add a second "not null" error to every error in X."""
     match schema:
         case {"anyOf": [{"$ref": _} as other, {"type": "null"}]}:
             replacement: dict[str, Any] = {"if": {"not": {"type": "null"}}, "then": other}

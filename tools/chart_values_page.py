@@ -22,15 +22,12 @@ _END_MARKER = "<!-- end of values -->"
 
 @dataclass(frozen=True, slots=True)
 class ChartValue:
-    """A chart value with its dotted path, its default and its comment from values.yaml."""
-
     path: str
     default: str
     description: str
 
 
 def render_readme(text: str) -> str:
-    """Return the README text with a regenerated table of values."""
     before, _, rest = text.partition(_START_MARKER)
     _, _, after = rest.partition(_END_MARKER)
     rows = [f"| `{value.path}` | {value.default} | {value.description} |".replace("\n", " ") for value in values()]
@@ -39,7 +36,6 @@ def render_readme(text: str) -> str:
 
 
 def values() -> tuple[ChartValue, ...]:
-    """Return all values in values.yaml, in file order."""
     text = (CHART / "values.yaml").read_text(encoding="utf-8")
     root = yaml.compose(text)
     assert isinstance(root, yaml.MappingNode)
@@ -62,7 +58,6 @@ def _walk_values(
 
 
 def _comment(lines: list[str], row: int) -> str:
-    """Return the comment block directly above a line, joined into one line."""
     comment_lines: list[str] = []
     for line in reversed(lines[:row]):
         match = re.fullmatch(r"\s*# ?(.*)", line)

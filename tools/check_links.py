@@ -25,7 +25,6 @@ _MANUAL_PATH = re.compile(r"(?<![\w/.-])docs/[\w/-]+\.md(?:#[\w-]+)?")
 
 
 def links(page: Path) -> list[str]:
-    """Return the targets of the links and images in a Markdown file."""
     prose = _CODE.sub("", page.read_text(encoding="utf-8"))
     return ["".join(groups) for groups in _LINK.findall(prose)]
 
@@ -37,7 +36,6 @@ def anchors(page: Path) -> set[str]:
 
 
 def broken_links(root: Path) -> Iterator[tuple[Path, str]]:
-    """Yield each broken reference with the file that contains it. Links to other sites are not checked."""
     pages = [*root.glob("*.md"), *(page for folder in _FOLDERS for page in (root / folder).rglob("*.md"))]
     for page in sorted(pages):
         for link in links(page):
@@ -68,7 +66,6 @@ def _exists(directory: Path, link: str) -> bool:
 
 
 def main(root: Path = ROOT) -> int:
-    """Print the broken references and return the exit status."""
     broken = list(broken_links(root))
     for file, link in broken:
         print(f"{file.relative_to(root)}: broken link: {link}", file=sys.stderr)

@@ -51,10 +51,6 @@ _FONTS = """\
 
 
 def fetch(install_dir: InstallDirectory) -> list[Path]:
-    """Unpack Chromium and return a list with the path of its launcher.
-
-    Raises ToolError if the download fails or the browser does not run on this machine.
-    """
     suite = debian_suites.PROGRAM_SUITE
     with install_dir.staging_directory() as scratch:
         apt_env = debian_suites.set_up_private_apt(scratch, debian_suites.find_mirror(), suite=suite)
@@ -80,7 +76,6 @@ def _resolve_packages(apt_env: dict[str, str]) -> list[str]:
 
 
 def select_packages(apt_output: str) -> list[str]:
-    """Select the packages that the browser needs from the output of `apt-get install --simulate`."""
     names = [line.split()[1] for line in apt_output.splitlines() if line.startswith("Inst ")]
     libraries = [name for name in names if name.startswith("lib") and not name.startswith(_EXCLUDED_LIBRARIES)]
     return [*(name for name in names if name in _REQUIRED_WITHOUT_LIB_PREFIX), *libraries]

@@ -1,7 +1,4 @@
-"""Generate docs/reference/cli.md from the help text of the commands: `python -m tools.commands_page`.
-
-A test fails if the page is out of date.
-"""
+"""Generate docs/reference/cli.md from the help text of the commands: `python -m tools.commands_page`."""
 
 from __future__ import annotations
 
@@ -169,7 +166,6 @@ def _section(command: Command, guide: str) -> Iterator[str]:
 
 
 def help_paragraphs(command: Command) -> list[str]:
-    """Return the paragraphs of a command's description, with its options formatted as code."""
     paragraphs = (command.help or "").split("\n\n")
     return [
         textwrap.fill(_format_options_as_code(text), 120, break_on_hyphens=False, break_long_words=False)
@@ -178,7 +174,6 @@ def help_paragraphs(command: Command) -> list[str]:
 
 
 def _format_options_as_code(text: str) -> str:
-    """Wrap command-line options in backticks, unless they are already inside a code span."""
     parts = " ".join(text.split()).split("`")
     for number in range(0, len(parts), 2):
         parts[number] = _OPTION.sub(r"`\g<0>`", parts[number])

@@ -1,7 +1,4 @@
-"""Generate docs/reference/configuration.md: `python -m tools.configuration_page`.
-
-The text comes from the field descriptions in `etcd_dr.config`. A test fails if the page is out of date.
-"""
+"""Generate docs/reference/configuration.md from `etcd_dr.config`: `python -m tools.configuration_page`."""
 
 from __future__ import annotations
 
@@ -94,7 +91,6 @@ def render_page() -> str:
 
 
 def _sections(path: str, model: type[BaseModel]) -> Iterator[tuple[str, type[BaseModel]]]:
-    """Yield the path and the model of each section that gets its own table."""
     yield path, model
     for inner_path, inner in _subsections(path, model):
         if _has_own_table(inner):
@@ -131,7 +127,6 @@ def _section_lines(path: str, model: type[BaseModel]) -> Iterator[str]:
 
 
 def _rows(table: str, path: str, model: type[BaseModel]) -> Iterator[str]:
-    """Yield the table rows of a section. `path` is the section's path relative to the table."""
     docstrings = field_docstrings(model)
     for name, field in model.model_fields.items():
         key = _field_path(path, name, field)

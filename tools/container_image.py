@@ -94,10 +94,6 @@ def pack(
 
 
 def shared_libraries(programs: Iterable[Path], *, library_dir: Path | None = None) -> dict[str, Path]:
-    """Return the shared libraries that the binaries depend on, keyed by path.
-
-    Libraries in `library_dir` take precedence over the system's libraries.
-    """
     environ = {**os.environ, "LD_LIBRARY_PATH": str(library_dir)} if library_dir else None
     result = subprocess.run(["ldd", *programs], env=environ, capture_output=True, text=True, check=False)
     output = result.stdout
@@ -145,7 +141,6 @@ def _add_json(image: tarfile.TarFile, content: object, *, media_type: str) -> di
 
 
 def _add_blob(image: tarfile.TarFile, content: IO[bytes], *, media_type: str) -> dict[str, object]:
-    """Add a content-addressed blob to the image and return its OCI descriptor."""
     content.seek(0)
     # typeshed requires a buffered reader.
     digest = hashlib.file_digest(content, "sha256").hexdigest()  # type: ignore[arg-type]

@@ -74,7 +74,6 @@ Components: main
 
 
 def find_mirror() -> str:
-    """Return the URL of the host's Debian mirror. Raises ToolError if apt has no Debian repository."""
     targets = run("apt-get", "indextargets", "--no-release-info", "--format", "$(RELEASE) $(COMPONENT) $(REPO_URI)")
     for target in targets.splitlines():
         release, component, address = target.split(" ", 2)
@@ -86,7 +85,6 @@ def find_mirror() -> str:
 def fetch(
     install_dir: InstallDirectory, suite: str, *, archive: str, with_etcd: bool, programs: tuple[str, ...]
 ) -> list[Path]:
-    """Install `programs`, and optionally etcd, from one Debian suite. Return the installed paths."""
     package_by_program = PROGRAMS | MONITORING_PROGRAMS
     program_packages = {package_by_program[name] for name in programs} | {
         LIBRARIES[name][0] for name in programs if name in LIBRARIES
@@ -117,7 +115,6 @@ def _find_program(unpacked: Path, name: str) -> Path | None:
 
 
 def _find_library(unpacked: Path, name: str) -> Path | None:
-    """Return the path of a library's soname symlink, or None if it is missing."""
     return next(unpacked.glob(f"usr/lib/*/{name}"), None) or next(unpacked.glob(f"lib/*/{name}"), None)
 
 
@@ -126,7 +123,6 @@ def _download(scratch: Path, archive: str, *, suite: str, packages: list[str]) -
 
 
 def set_up_private_apt(scratch: Path, archive: str, *, suite: str) -> dict[str, str]:
-    """Set up an isolated apt for one suite in `scratch`, update its lists and return its environment variables."""
     state = scratch / "apt"
     (state / "lists" / "partial").mkdir(parents=True)
     (state / "cache" / "archives" / "partial").mkdir(parents=True)
@@ -139,13 +135,11 @@ def set_up_private_apt(scratch: Path, archive: str, *, suite: str) -> dict[str, 
 
 
 def apt_source_entry(archive: str, suite: str) -> str:
-    """Return the apt sources entry for a suite, using the host's Debian keyring."""
     keyring = next((f"Signed-By: {path}\n" for path in _KEYRINGS if path.exists()), "")
     return _SOURCE.format(mirror=archive, suite=suite) + keyring
 
 
 def download(scratch: Path, apt_env: dict[str, str], *, packages: list[str]) -> Path:
-    """Download and extract the packages, and return the directory that contains their files."""
     download_dir = scratch / "packages"
     unpacked = scratch / "unpacked"
     download_dir.mkdir()

@@ -36,7 +36,6 @@ _PROJECT = Path(__file__).resolve().parents[1]
 
 
 def find(environ: Mapping[str, str]) -> Path | None:
-    """Return the path of kube-apiserver, decompressing it if necessary, or None if it is unavailable."""
     assets = environ.get("KUBEBUILDER_ASSETS")
     if assets:
         program = Path(assets) / API_SERVER
@@ -63,10 +62,6 @@ def find_control_plane_dirs(environ: Mapping[str, str]) -> Iterator[Path]:
 
 
 def build(cache: Path) -> Path:
-    """Build both programs from the latest release of `MINOR` into `cache`, and return the API server's path.
-
-    The build takes about ten minutes on two CPUs.
-    """
     install_dir = InstallDirectory(cache)
     with install_dir.lock(), install_dir.staging_directory() as scratch:
         version = init_kubernetes_module(scratch, MINOR)
@@ -95,7 +90,6 @@ def _unpack(environ: Mapping[str, str], name: str = API_SERVER) -> Path | None:
 
 
 def main() -> int:
-    """Print the paths of the two programs, or build them if either is missing or `--build` is specified."""
     server = find(os.environ)
     directory = next(find_control_plane_dirs(os.environ), None)
     if server is not None and directory is not None and "--build" not in sys.argv[1:]:

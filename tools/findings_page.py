@@ -1,6 +1,5 @@
-"""Generate findings.md and etcd-releases.md in docs/reference: `python -m tools.findings_page`.
-
-The descriptions come from the health rules. A test fails if either page is out of date.
+"""Generate findings.md and etcd-releases.md in docs/reference from the health rules: `python -m
+tools.findings_page`.
 """
 
 from __future__ import annotations
@@ -45,7 +44,6 @@ _RELEASES = """# etcd versions in Kubernetes, Talos, k3s and RKE2
 
 
 def codes_table(codes: Iterable[FindingCode]) -> str:
-    """Return a Markdown table of finding codes, with each `etcd-dr docs PAGE` command replaced by a link."""
     rows = [f"| `{code.name}` | {code.severity} | {code.symptom} | {code.remedy} |" for code in codes]
     table = "\n".join(["| Code | Severity | Meaning | Action |", "| --- | --- | --- | --- |", *rows])
     manual = Manual(MANUAL)
@@ -100,7 +98,6 @@ def render_page() -> str:
 
 
 def render_releases_page() -> str:
-    """Return the page that lists the etcd version of each Kubernetes distribution release."""
     rows = "\n".join(f"| {release} | {etcd} |" for release, etcd in release_rows())
     return f"{_RELEASES}\n| Release | etcd version |\n| --- | --- |\n{rows}\n"
 

@@ -32,10 +32,7 @@ def is_go_installed() -> bool:
 
 
 def fetch_etcd(install_dir: InstallDirectory, minor: str, *, cache: InstallDirectory) -> Path:
-    """Install etcd, etcdctl and etcdutl from the latest release of a minor version such as `3.6`.
-
-    An uncached build takes one to three minutes. If the module proxy is unavailable, the latest cached build is used.
-    """
+    """Install the latest etcd release of `minor`, or the latest cached build if the module proxy is unavailable."""
     with cache.lock(), cache.staging_directory() as scratch:
         built = cache.installed_from(minor)
         try:
@@ -60,7 +57,6 @@ def _build_etcd(cache: InstallDirectory, minor: str, *, version: str, scratch: P
 
 
 def build_age(install_dir: InstallDirectory) -> list[Path]:
-    """Build and install age and age-keygen."""
     with install_dir.staging_directory() as scratch:
         _init_module(scratch, f"{_AGE}@latest")
         entries = []
@@ -107,14 +103,12 @@ def build_kubernetes(scratch: Path, program: str, *, version: str) -> Path:
 
 
 def build_static(module: Path, package: str, *, to: Path, ldflags: str = "-s -w") -> None:
-    """Build a statically linked Go program, with cgo disabled."""
     environ = {**os.environ, "CGO_ENABLED": "0", "GOFLAGS": "-mod=mod -buildvcs=false"}
     build = ("go", "build", "-trimpath", "-ldflags", ldflags, "-o", to, package)
     run(*build, cwd=module, env=environ, timeout_seconds=_KUBERNETES_TIMEOUT_SECONDS)
 
 
 def fetch_source(scratch: Path, module: str, version: str) -> Path:
-    """Return a module's source directory in the Go module cache, downloading the module if necessary."""
     command = ("go", "list", "-mod=mod", "-m", "-f", "{{.Dir}}", f"{module}@{version}")
     directory = run(*command, cwd=scratch).strip()
     if not directory:
@@ -124,7 +118,6 @@ def fetch_source(scratch: Path, module: str, version: str) -> Path:
 
 
 def newest_release(module: str, minor: str, *, cwd: Path) -> str:
-    """Return the latest `vMINOR.patch` version of a module, ignoring pre-releases."""
     versions = run("go", "list", "-m", "-versions", module, cwd=cwd, timeout_seconds=120).split()
     patches = [
         int(match[1]) for version in versions if (match := re.fullmatch(rf"v{re.escape(minor)}\.(\d+)", version))

@@ -68,10 +68,6 @@ def main() -> int:
 
 
 def build(dist: Path, environ: Mapping[str, str], *, name: str) -> Path:
-    """Build the image in `dist` and return its path. Raises ToolError if the build fails.
-
-    The build takes about 30 seconds, or several minutes if the release archive must be built first.
-    """
     dist = dist.absolute()
     archive_path = dist / f"{archive.NAME}-linux-{ARCHITECTURE}.tar.zst"
     if not archive_path.exists():
@@ -103,10 +99,6 @@ def build(dist: Path, environ: Mapping[str, str], *, name: str) -> Path:
 
 
 def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str], etcd: Sequence[Path] = ()) -> Path:
-    """Build a test image with the code from the working tree and the given etcd binaries.
-
-    The first build takes a minute or more, because it installs the libraries.
-    """
     layers = _cached_layers(environ)
     [packages] = (layers / "python").glob("lib/python3*/site-packages")
     package_path = f"{_HOME}/{packages.relative_to(layers / 'python')}/etcd_dr"
@@ -123,7 +115,7 @@ def build_from_checkout(target: Path, *, name: str, environ: Mapping[str, str], 
 
 
 def build_archive_from_checkout(directory: Path, *, environ: Mapping[str, str], etcd: Sequence[Path]) -> Path:
-    """Write an archive for tests that unpacks like a release, with this checkout's code and these etcd programs."""
+    """Build a test archive with the release layout and this checkout's code."""
     python = _cached_layers(environ) / "python"
     [packages] = python.glob("lib/python3*/site-packages")
     package = f"python/{packages.relative_to(python)}/etcd_dr"
@@ -173,7 +165,6 @@ def _add_commands(python: Path) -> None:
 
 
 def _build_base_layer(scratch: Path) -> Path:
-    """Build the root filesystem of the base layer. Raises ToolError if the Debian mirror is unreachable."""
     root = download(scratch, set_up_private_apt(scratch, find_mirror(), suite=_SUITE), packages=list(_PACKAGES))
     certificates = sorted(root.glob("usr/share/ca-certificates/mozilla/*.crt"))
     (root / _CA_BUNDLE).write_text("".join(path.read_text() for path in certificates))

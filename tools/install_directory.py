@@ -22,7 +22,6 @@ ETCD_PROGRAMS = ("etcd", "etcdctl", "etcdutl")
 
 
 def shared_cache(environ: Mapping[str, str]) -> Path:
-    """Return the build cache that all clones share: `$XDG_CACHE_HOME/etcd-dr` or `~/.cache/etcd-dr`."""
     return Path(environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "etcd-dr"
 
 
@@ -33,7 +32,6 @@ class InstallDirectory:
         self.root = root
 
     def installed_from(self, source: str) -> Path | None:
-        """Return the path that was installed from `source`, or None if it does not exist."""
         stamp = self.root / ".stamps" / source
         if not stamp.is_file():
             return None
@@ -84,7 +82,6 @@ class InstallDirectory:
         return entry
 
     def put_program(self, source: str, program: Path) -> Path:
-        """Move a program into `bin/`, replacing any existing version."""
         entry = self.root / "bin" / program.name
         entry.parent.mkdir(exist_ok=True)
         program.chmod(0o755)
@@ -93,7 +90,6 @@ class InstallDirectory:
         return entry
 
     def put_directory(self, source: str, directory: Path) -> Path:
-        """Move a finished directory into the root, replacing any existing version."""
         entry = self.root / directory.name
         shutil.rmtree(entry, ignore_errors=True)
         directory.rename(entry)
@@ -101,7 +97,6 @@ class InstallDirectory:
         return entry
 
     def link_directory(self, source: str, directory: Path) -> Path:
-        """Create a symlink to a directory in the shared cache, unless an entry with that name exists."""
         entry = self.root / directory.name
         if not entry.exists():
             entry.unlink(missing_ok=True)  # Remove a dangling link to a deleted cache.
@@ -125,6 +120,5 @@ class InstallDirectory:
 
 
 def reported_version(etcd: Path) -> str:
-    """Return the version of an etcd binary, parsed from output such as `etcd Version: 3.5.30`."""
     first_line = run(etcd, "--version", timeout_seconds=30).partition("\n")[0]
     return first_line.rpartition(" ")[2].strip()

@@ -21,7 +21,6 @@ from .reference import REFERENCE, rebase_links
 PAGE = REFERENCE / "json-output.md"
 RECORDED_OUTPUT = Path(__file__).resolve().parents[1] / "tests" / "scenarios" / "answers.json"
 EVIDENCE = RECORDED_OUTPUT.with_name("evidence.json")
-"""The file that lists the possible evidence keys for each finding code."""
 _MAX_COLUMNS = 120
 
 _INTRODUCTION = """\
@@ -56,7 +55,6 @@ def render_page() -> str:
 
 
 def _evidence_rows() -> Iterator[str]:
-    """Yield one table row for each group of finding codes with the same evidence keys."""
     codes: dict[str, list[str]] = {}
     for code, keys in json.loads(EVIDENCE.read_text("utf-8")).items():
         codes.setdefault(", ".join(f"`{key}`" for key in keys), []).append(f"`{code}`")
@@ -71,7 +69,6 @@ def _section(heading: str, name: str, output: Any) -> str:
 
 
 def _rows(key: str, description: KeyDescription) -> Iterator[str]:
-    """Yield the table row for a key, followed by a row for each of its documented enum values."""
     if isinstance(description, str):
         yield f"| `{key}` | {description} |"
         return
@@ -89,7 +86,6 @@ def _rows(key: str, description: KeyDescription) -> Iterator[str]:
 
 
 def _member_docstrings(enum_type: type[StrEnum]) -> dict[str, str]:
-    """Return the docstrings of an enum's members, keyed by member name."""
     [definition] = ast.parse(inspect.getsource(enum_type)).body
     return {
         member.targets[0].id: " ".join(text.value.value.split())
@@ -99,7 +95,6 @@ def _member_docstrings(enum_type: type[StrEnum]) -> dict[str, str]:
 
 
 def _format_json(value: Any, *, prefix: str = "", indent: int = 0, suffix: str = "") -> Iterator[str]:
-    """Format a value as compact JSON, with as many complete items on each line as fit."""
     single_line = f"{' ' * indent}{prefix}{json.dumps(value, ensure_ascii=False)}{suffix}"
     if len(single_line) <= _MAX_COLUMNS or not isinstance(value, dict | list) or not value:
         yield single_line

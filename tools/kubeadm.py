@@ -34,12 +34,10 @@ class KubeadmAssets:
 
     @property
     def version(self) -> str:
-        """The Kubernetes version in kubeadm's format, such as `v1.34.4`."""
         return f"v{self.programs.name.removeprefix('kubernetes-')}"
 
 
 def find(environ: Mapping[str, str]) -> KubeadmAssets | None:
-    """Return the files that `make kubeadm` built, or None if they are missing."""
     cache = _cache(environ)
     programs = cache.installed_from(f"kubernetes-{kubernetes_programs.MINOR}")
     node = cache.installed_from(_disk_name(programs)) if programs else None

@@ -55,7 +55,6 @@ func main() {
 
 
 def build(cache: InstallDirectory) -> Path:
-    """Put the newest available release of `MINOR` into `kubernetes-<version>/` and return that directory."""
     with cache.staging_directory() as scratch:
         directory = _install_kubernetes(scratch) or _build_kubernetes(scratch)
         _build_and_log("crictl", lambda: _build_crictl(_make_directory(scratch / "crictl"), directory / "crictl"))
@@ -65,7 +64,6 @@ def build(cache: InstallDirectory) -> Path:
 
 
 def _install_kubernetes(scratch: Path) -> Path | None:
-    """Return a directory with conda-forge's Kubernetes programs, or None if they cannot be installed."""
     prefix = scratch / "conda"
     packages = [f"{name}={MINOR}" for name in _CONDA_PACKAGES]
     try:
@@ -81,7 +79,6 @@ def _install_kubernetes(scratch: Path) -> Path | None:
 
 
 def _build_kubernetes(scratch: Path) -> Path:
-    """Return a directory with the Kubernetes programs, built from Go modules."""
     module = _make_directory(scratch / "module")
     version = init_kubernetes_module(module, MINOR)
     directory = _make_directory(scratch / f"kubernetes-{version.removeprefix('v')}")
@@ -123,7 +120,6 @@ def _build_pause(scratch: Path, target: Path) -> Path:
 
 
 def _copy_source(scratch: Path, module: str, minor: str) -> tuple[Path, str]:
-    """Return a writable copy of a Go module's latest release of `minor`, and the version of that release."""
     run("go", "mod", "init", "tools.invalid/scratch", cwd=scratch)
     version = newest_release(module, minor, cwd=scratch)
     source = scratch / "source"

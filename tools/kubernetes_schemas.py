@@ -18,7 +18,6 @@ _LOCK = Path(__file__).with_name("kubernetes-validate.lock")
 
 
 def fetch(install_dir: InstallDirectory) -> list[Path]:
-    """Install the locked packages with this interpreter's pip."""
     with install_dir.staging_directory() as scratch:
         directory = scratch / NAME
         pip = [

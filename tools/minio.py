@@ -13,7 +13,6 @@ _PACKAGE = "minio-server"
 
 
 def fetch(install_dir: InstallDirectory) -> Path:
-    """Install the statically linked server in `bin/` and return its path. Raises ToolError if micromamba fails."""
     with install_dir.staging_directory() as scratch:
         prefix = scratch / "conda"
         run("micromamba", "create", "--yes", "--prefix", prefix, "--override-channels", "-c", "conda-forge", _PACKAGE)

@@ -22,11 +22,7 @@ _SCRIPT = _IMAGE / "etcd-programs.sh"
 
 
 def gather_etcd(target: Path, environ: Mapping[str, str], *, source_dir: Path | None = None) -> None:
-    """Copy the etcd binaries of each minor version into `target`.
-
-    If `source_dir` is specified, its latest binaries are used instead of the pinned releases. Raises ToolError if no
-    binaries are found, or if Go or the Debian mirror is unavailable.
-    """
+    """Copy the pinned etcd releases, or the latest binaries in `source_dir`, into `target`."""
     directories = (
         _find_in_directory(source_dir)
         if source_dir

@@ -28,10 +28,6 @@ SCREENSHOTS: dict[str, tuple[str, dict[str, Any]]] = {
 
 
 def take_screenshots(directory: Path, *, full_page: bool = False) -> list[Path]:
-    """Save all screenshots in `directory` and return their paths.
-
-    With `full_page`, each screenshot shows the entire page instead of only the viewport.
-    """
     program = find_chromium()
     if program is None:
         raise SystemExit("cannot find chromium in PATH or in .tools. Install it, or run `make tools-all`.")
@@ -47,7 +43,6 @@ def take_screenshots(directory: Path, *, full_page: bool = False) -> list[Path]:
 
 
 def main() -> int:
-    """Save the screenshots in the directory given on the command line, or in docs/images by default."""
     directory = Path(sys.argv[1]) if len(sys.argv) > 1 else IMAGES_DIR
     directory.mkdir(parents=True, exist_ok=True)
     for path in take_screenshots(directory, full_page="--whole" in sys.argv):

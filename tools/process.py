@@ -45,9 +45,6 @@ def run(
 
 
 def _error_summary(stderr: str) -> str:
-    """Return the most useful line of a command's error output.
-
-    For apt, this is the first error, because its last error is only a summary. Otherwise, it is the last line.
-    """
+    """Return the last line, or apt's first error, because its last error is only a summary."""
     lines = [line.strip() for line in stderr.splitlines() if line.strip()]
     return next((line for line in lines if line.startswith("E: ")), lines[-1] if lines else "")

@@ -86,7 +86,6 @@ def _section(name: str, model: type[Model]) -> Iterator[str]:
 
 
 def _rows(path: str, model: type[Model]) -> Iterator[str]:
-    """Yield a table row for each field, including the fields of nested records that have no section of their own."""
     docstrings = field_docstrings(model)
     for name, annotation, description in _fields(model):
         inner = _nested_record(annotation)
@@ -99,7 +98,6 @@ def _rows(path: str, model: type[Model]) -> Iterator[str]:
 
 
 def _fields(model: type[Model]) -> Iterator[tuple[str, Any, str | None]]:
-    """Yield the name, type and description of each stored field except `version`."""
     if issubclass(model, BaseModel):
         yield from (
             (name, field.annotation, field.description)
@@ -117,16 +115,12 @@ def _format_sentence(text: str | None) -> str:
 
 
 def _nested_record(annotation: Any) -> type[Model] | None:
-    """Return the nested record model in an annotation, or None.
-
-    A `Digest` is excluded because it is stored as a string.
-    """
+    """Exclude `Digest`, because it is stored as a string."""
     model = inner_model(annotation)
     return None if model is Digest else model
 
 
 def _format_type(annotation: Any) -> str:
-    """Describe a field's JSON type for the reference table."""
     annotation = unwrap_type(annotation)
     origin = typing.get_origin(annotation)
     if origin is Literal:

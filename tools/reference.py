@@ -33,10 +33,7 @@ def rebase_links(text: str) -> str:
 
 
 def field_docstrings(model: type[Model]) -> dict[str, str]:
-    """Return the docstrings of a model's fields, keyed by field name.
-
-    They are parsed from the source code, because Python discards attribute docstrings.
-    """
+    """Parse the field docstrings from the source code, because Python discards them."""
     [definition] = ast.parse(inspect.getsource(model)).body
     docstrings = {}
     for statements in itertools.pairwise(getattr(definition, "body", [])):
@@ -47,7 +44,6 @@ def field_docstrings(model: type[Model]) -> dict[str, str]:
 
 
 def unwrap_type(annotation: Any) -> Any:
-    """Return the underlying type of an annotation, without `Annotated` metadata or `| None`."""
     origin = typing.get_origin(annotation)
     arguments = typing.get_args(annotation)
     if origin is typing.Annotated:

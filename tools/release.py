@@ -115,7 +115,6 @@ class Release:
 
 
 BuildStep = Callable[[Release, Path], object]
-"""A function that writes release artifacts into a directory."""
 
 
 def read_release(project: Path, *, registry: str) -> Release:
@@ -153,10 +152,7 @@ def _read_version(file: Path, pattern: str) -> str:
 
 
 def build_release(release: Release, dist: Path, *, scratch: Path, steps: Sequence[BuildStep]) -> Path:
-    """Build the artifacts, their checksums and `publish.sh`, and move them to `dist` atomically.
-
-    Raises ToolError if `dist` is not empty or a build step fails. In both cases, `dist` is unchanged.
-    """
+    """Build the artifacts and move them to `dist`, which must be empty."""
     _require_empty(dist)
     shutil.rmtree(scratch, ignore_errors=True)
     scratch.mkdir(parents=True)
@@ -187,13 +183,11 @@ def _digest(file: Path) -> str:
 
 
 def make_packages(release: Release, directory: Path) -> None:
-    """Build the wheel and the source distribution."""
     hatchling = (sys.executable, "-m", "hatchling", "build", "-t", "wheel", "-t", "sdist", "-d", directory)
     run(*hatchling, cwd=_PROJECT, env=release.environment)
 
 
 def make_chart(release: Release, directory: Path) -> Path:
-    """Package the chart with the published image as its default, and return the package's path."""
     copy = directory / ".chart" / "etcd-dr"
     shutil.copytree(_PROJECT / "charts" / "etcd-dr", copy)
     registry, _, path = f"{release.registry}/etcd-dr".partition("/")
@@ -238,17 +232,14 @@ def make_manifest(release: Release, directory: Path) -> None:
 
 
 def make_archive(release: Release, directory: Path) -> None:
-    """Build the self-contained archive."""
     _run_tool(release, "archive", directory)
 
 
 def make_image(release: Release, directory: Path) -> None:
-    """Build the container image from the self-contained archive."""
     _run_tool(release, "image_archive", directory, "--registry", release.registry)
 
 
 def make_sbom(release: Release, directory: Path) -> None:
-    """Write the software bill of materials for the self-contained archive."""
     archive = directory / f"{release.name}-linux-{ARCHITECTURE}.tar.zst"
     target = directory / f"{release.name}.cdx.json"
     write_sbom(archive, target, version=release.version, commit=release.commit, committed_at=release.committed_at)

@@ -36,10 +36,6 @@ ALIASES: Mapping[str, str] = {
     **dict.fromkeys(_SHOW_ALIASES, "snapshot show"),
     **{f"describe {noun}": "snapshot show" for noun in _SNAPSHOT_NOUNS},
 }
-"""Maps the read-only commands of other tools to etcd-dr commands.
-
-If a snapshot ID follows `snapshot list` or one of its aliases, `expand_alias` selects `snapshot show` instead.
-"""
 
 OPTION_ALIASES: Mapping[str, str] = {
     **dict.fromkeys(("--repo", "-r"), "--store"),
@@ -48,7 +44,6 @@ OPTION_ALIASES: Mapping[str, str] = {
     "--cert-file": "--cert",
     "--key-file": "--key",
 }
-"""Maps the options of restic, etcd and older versions of etcdctl to the equivalent etcd-dr options."""
 
 OUTPUT_FLAGS = ("--output", "-o", "--write-out", "-w")
 _FLAGS_WITH_REDUNDANT_VALUE = (
@@ -143,14 +138,10 @@ COMMAND_HINTS: Mapping[str, str] = {
     ),
     "unlock": _command_hint("Only a recovery takes a lock. To see who holds the lock, run:", "recover status"),
 }
-"""The hints to print when the user enters a command from another tool that has no alias in etcd-dr."""
 
 
 def expand_alias(args: Sequence[str], *, group: str) -> list[str]:
-    """Return `args` with a leading command alias replaced by the equivalent etcd-dr command.
-
-    `group` is the name of the command group that received the arguments, or an empty string for the root.
-    """
+    """Replace a leading command alias. `group` is empty for the root command."""
     prefix = f"{group} ".lstrip()
     for length in (3, 2, 1):
         command = ALIASES.get(prefix + " ".join(args[:length]))
@@ -164,10 +155,7 @@ def expand_alias(args: Sequence[str], *, group: str) -> list[str]:
 
 
 def _remove_etcdctl_cluster_flag(args: Sequence[str]) -> list[str]:
-    """Remove etcdctl's boolean `--cluster` flag, but keep etcd-dr's `--cluster NAME` option.
-
-    The etcdctl flag is redundant, because etcd-dr always queries all members.
-    """
+    """Remove etcdctl's boolean `--cluster` flag, because etcd-dr always queries all members. Keep `--cluster NAME`."""
     remaining: list[str] = []
     for index, arg in enumerate(args):
         has_value = index + 1 < len(args) and not args[index + 1].startswith("-")
@@ -178,7 +166,6 @@ def _remove_etcdctl_cluster_flag(args: Sequence[str]) -> list[str]:
 
 
 def raise_if_foreign_command(args: Sequence[str], *, group: str) -> None:
-    """Raise `UsageError` with a hint if `args` starts with a known command from another tool."""
     for length in (2, 1):
         command = " ".join([group, *args[:length]]).lstrip()
         if command in COMMAND_HINTS:
@@ -186,7 +173,6 @@ def raise_if_foreign_command(args: Sequence[str], *, group: str) -> None:
 
 
 def expand_option_aliases(args: Sequence[str]) -> list[str]:
-    """Return the arguments with option aliases replaced, including kubectl's `-o=json`, `-o wide` and `-o JSON`."""
     expanded: list[str] = []
     for arg in args:
         name, separator, value = arg.partition("=")
@@ -205,5 +191,4 @@ def expand_option_aliases(args: Sequence[str]) -> list[str]:
 
 
 def _normalize_output_format(value: str) -> str:
-    """Convert an output format to lowercase, and map kubectl's `wide` to `table`, which shows every column."""
     return "table" if value.lower() == "wide" else value.lower()

@@ -28,10 +28,7 @@ _GLOBAL_PREFIX = "global__"
 
 
 class BoundedNumber(click.ParamType[float]):
-    """A click parameter type for an integer or float with a lower bound.
-
-    Unlike `click.FloatRange`, this type rejects `nan`.
-    """
+    """A number with a lower bound. Unlike `click.FloatRange`, this type rejects `nan`."""
 
     name = "number"
 
@@ -69,8 +66,6 @@ class _HelpContext(click.Context):
 
 
 class Option(click.Option):
-    """A click option with additional help features, which are described in `option`."""
-
     def __init__(
         self,
         declarations: Sequence[str],
@@ -96,7 +91,6 @@ class Option(click.Option):
         return extra
 
     def help_rows(self, ctx: click.Context) -> list[tuple[str, str]]:
-        """Return the option's help rows as (flags, description) pairs, with a separate row for its alias."""
         record = self.get_help_record(ctx)
         if record is None:
             return []
@@ -134,7 +128,6 @@ class ParameterDeclaration:
         return click.Argument([name], **{"required": False, **self.attrs})
 
     def to_value(self, parsed: Any) -> Any:
-        """Convert a value parsed by click to the field's type, or return the default if there is no value."""
         if parsed is None or parsed == ():
             return self.default
         if self.comma_joined:
@@ -142,7 +135,6 @@ class ParameterDeclaration:
         return list(parsed) if self.is_list else parsed
 
     def to_args(self, value: Any) -> list[str]:
-        """Return the command-line arguments that set the field to `value`."""
         if value == self.default:
             return []
         flags = [self.printed_flag] if self.printed_flag else list(self.flags[:1])
@@ -191,15 +183,11 @@ class Options:
 
     @classmethod
     def shared(cls) -> Any:
-        """Declare a field that embeds this group of options in another `Options` class.
-
-        After parsing, the field contains an instance of this class.
-        """
+        """Declare a field that embeds this group of options in another `Options` class."""
         return cls
 
     @classmethod
     def fields(cls) -> dict[str, ParameterDeclaration | type[Options]]:
-        """Return the parameter declarations, including inherited declarations, keyed by attribute name."""
         declarations: dict[str, ParameterDeclaration | type[Options]] = {}
         for base in reversed(cls.__mro__):
             declarations |= {
@@ -209,7 +197,6 @@ class Options:
 
     @classmethod
     def parameters(cls, prefix: str = "") -> Iterator[click.Parameter]:
-        """Yield a click parameter for each field, with `prefix` prepended to its name."""
         for name, field in cls.fields().items():
             if isinstance(field, ParameterDeclaration):
                 yield field.to_parameter(f"{prefix}{name}")
@@ -218,7 +205,6 @@ class Options:
 
     @classmethod
     def from_context(cls, ctx: click.Context, prefix: str = "") -> Self:
-        """Create an instance from the values that click has parsed so far, using defaults for the other fields."""
         values: dict[str, Any] = {}
         for name, field in cls.fields().items():
             key = f"{prefix}{name}"
@@ -229,7 +215,6 @@ class Options:
         return cls(**values)
 
     def replace(self, **values: Any) -> Self:
-        """Return a copy with some values replaced."""
         return type(self)(**{**vars(self), **values})
 
     def format_args(self) -> str:
@@ -246,17 +231,12 @@ class Options:
 
 @dataclass(slots=True)
 class ParseState:
-    """The progress of parsing a command line.
-
-    The state remains valid after a usage error, so that it can be used to report the error.
-    """
+    """The parser's progress, which remains valid for reporting a usage error."""
 
     context: click.Context | None = None
-    """The click context of the innermost command or group parsed so far."""
 
     @property
     def command(self) -> Command | None:
-        """The command to run, or None if the parser has not reached a runnable command."""
         command = self.context.command if self.context is not None else None
         return command if isinstance(command, Command) and command.handler else None
 
@@ -316,19 +296,16 @@ class Command(click.Command):
 
     @cached_property
     def all_params(self) -> list[click.Parameter]:
-        """The command's own parameters and the global options."""
         return [*self.local_params, *self.global_options.parameters(_GLOBAL_PREFIX)]
 
     def get_params(self, ctx: click.Context) -> list[click.Parameter]:
         return [*self.all_params, *super().get_params(ctx)]  # click adds --help.
 
     def runnable_commands(self) -> Iterator[Command]:
-        """Yield this command and its subcommands, skipping groups that have no handler."""
         if self.handler:
             yield self
 
     def find_option(self, flag: str) -> click.Parameter | None:
-        """Return the command option or global option that matches `flag`, or None if there is no match."""
         return next((param for param in self.all_params if flag in (*param.opts, *param.secondary_opts)), None)
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
@@ -378,10 +355,9 @@ class Command(click.Command):
 
 
 class Group(Command, click.Group):
-    """A group of subcommands. A group that has a `handler` can also be run as a command.
+    """A group of subcommands, which is itself runnable if it has a `handler`.
 
-    `sections` maps each help heading to its command names, in display order. Without `sections`, the help lists the
-    commands in declaration order.
+    `sections` maps each help heading to its command names, in display order.
     """
 
     def __init__(
@@ -407,7 +383,6 @@ class Group(Command, click.Group):
     def subcommand(
         self, name: str, handler: str, when_stopped: str = "", failure_status: int | None = None
     ) -> Callable[[type[OptionsT]], type[OptionsT]]:
-        """Return a class decorator that registers an `Options` subclass as a subcommand."""
 
         def register(options: type[OptionsT]) -> type[OptionsT]:
             command = Command(
@@ -424,7 +399,6 @@ class Group(Command, click.Group):
         return register
 
     def subgroup(self, name: str, options: type[Options], **attrs: Any) -> Group:
-        """Create a nested group from an `Options` subclass, register it and return it."""
         group = Group(f"{self.full_name} {name}".strip(), options, self.global_options, **attrs)
         self._add(name, group)
         return group
@@ -441,10 +415,9 @@ class Group(Command, click.Group):
     def parse(
         self, args: Sequence[str], parse_state: ParseState, *, program_name: str = "etcd-dr"
     ) -> tuple[Command, Options]:
-        """Parse a command line, and return the selected command and its options.
+        """Parse a command line.
 
-        Progress is recorded in `parse_state`. Raises `click.UsageError` or `UsageError` if the command line is invalid.
-        Raises `click.exceptions.Exit` after printing the help.
+        Raises `click.UsageError`, `UsageError`, or `click.exceptions.Exit` after printing the help.
         """
         with self.make_context(program_name, list(args), obj=parse_state) as context:
             self.invoke(context)

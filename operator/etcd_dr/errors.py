@@ -570,7 +570,6 @@ class Failure:
 
     @classmethod
     def of(cls, error: EtcdDrError) -> Failure:
-        """Create a `Failure` from an exception, discarding its subject and most of its context."""
         return cls(
             error.code,
             error.message,

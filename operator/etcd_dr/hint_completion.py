@@ -1,8 +1,7 @@
 """Add the user's command-line options to the commands in a hint, so that the commands are ready to paste.
 
-The code that creates a hint does not know how the user specified the cluster and the store. `HintCompleter` adds the
-missing options to each `etcd-dr` command that needs them, and adds certificate options to `etcdctl` commands that use
-TLS. It never adds a password or changes the sentences of a hint.
+The code that creates a hint does not know how the user specified the cluster and the store. Passwords are never added,
+and the sentences of a hint are never changed.
 """
 
 from __future__ import annotations
@@ -47,26 +46,20 @@ _ETCDCTL_PATTERN = re.compile(r"(?<!\S)(?<! -- )etcdctl --endpoints=(?P<url>\S+)
 
 @cache
 def _command_pattern() -> re.Pattern[str]:
-    """Return a regular expression that matches an `etcd-dr` command and captures the command name."""
     names = sorted((command.full_name for command in ROOT.runnable_commands()), key=len, reverse=True)
     return re.compile(rf"\betcd-dr ({'|'.join(names)})\b")
 
 
 @dataclass(frozen=True, slots=True)
 class HintCompleter:
-    """Adds the options from the current command line to the commands suggested in hints."""
-
     global_options: Mapping[str, Any] = field(default_factory=dict)
     """The global options that the user specified, keyed by their attribute names in `GlobalOptions`."""
     etcdctl_flags: str = ""
-    """The additional flags that etcdctl needs to connect to a TLS endpoint."""
     has_endpoints_variable: bool = False
     """Whether ETCDCTL_ENDPOINTS is set, in which case etcdctl rejects the --endpoints flag."""
     flags_by_command: Mapping[str, Sequence[str]] = field(default_factory=dict)
-    """Additional flags for specific commands, formatted for the shell and keyed by command name."""
 
     def complete(self, text: str) -> str:
-        """Return a hint with the missing options added to each of its commands."""
         parts = [
             ShellCommand(self.complete_command(part.text)) if isinstance(part, ShellCommand) else part
             for part in hint_parts(text)
@@ -74,7 +67,6 @@ class HintCompleter:
         return hint(*parts)
 
     def complete_command(self, line: str) -> str:
-        """Return a command line with the missing options added."""
         line = _ETCDCTL_PATTERN.sub(self._complete_etcdctl, line)
         # After the leading text, the pieces alternate between a command name and the text that follows it.
         result, *pieces = _command_pattern().split(line)

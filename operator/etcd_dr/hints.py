@@ -28,7 +28,6 @@ class ShellCommand:
 
 
 def hint(*parts: str | ShellCommand | None) -> str:
-    """Join sentences, commands and other hints into one hint, skipping empty parts."""
     lines: list[str] = []
     for part in parts:
         if isinstance(part, ShellCommand):
@@ -39,7 +38,6 @@ def hint(*parts: str | ShellCommand | None) -> str:
 
 
 def hint_parts(text: str) -> list[str | ShellCommand]:
-    """Return the sentences and commands of a hint, in order."""
     return [
         ShellCommand(line.removeprefix(_COMMAND_INDENT)) if line.startswith(_COMMAND_INDENT) else line
         for line in text.split("\n")
@@ -56,7 +54,6 @@ def truncate_hint(text: str, limit: int) -> str:
 
 
 def hint_commands(text: str) -> list[str]:
-    """Return the command lines of a hint, in order."""
     return [part.text for part in hint_parts(text) if isinstance(part, ShellCommand)]
 
 

@@ -1,7 +1,6 @@
-"""Linux system calls that are missing from some Python builds.
+"""Linux system calls, with a ctypes fallback for Python builds that lack them, such as conda's.
 
-Python exposes these calls only if it was built against a C library that supports them. For example, conda's Python has
-none of them. This module uses the functions from `os` and `signal` if they exist, and otherwise falls back to ctypes.
+Python exposes these calls only if it was built against a C library that supports them.
 """
 
 from __future__ import annotations

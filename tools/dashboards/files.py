@@ -24,7 +24,6 @@ DASHBOARDS = {
 
 
 def dashboard_text(uid: str) -> str:
-    """Return the JSON text of the dashboard with this UID."""
     title, content = DASHBOARDS[uid]
     dashboard = {
         "uid": uid,
@@ -68,7 +67,6 @@ def _cluster_variable() -> dict[str, Any]:
 
 
 def _arrange_panels(content: Sequence[Row | Panel]) -> Iterator[dict[str, Any]]:
-    """Yield the JSON of each panel and row, positioned from left to right on Grafana's 24-column grid."""
     x = y = line_height = 0
     for number, entry in enumerate(content, start=1):
         if isinstance(entry, Row) or x + entry.width > 24:

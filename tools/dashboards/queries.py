@@ -16,12 +16,10 @@ ZERO_IS_GOOD = ((None, GREEN), (1, RED))
 
 
 def max_by(metric: str, by: str = "cluster, store", **labels: str) -> str:
-    """Return a query for the maximum of a metric across all scraped processes."""
     return f"max by ({by}) (etcd_dr_{metric}{_selector(labels)})"
 
 
 def min_by(metric: str, by: str = "cluster, store", **labels: str) -> str:
-    """Return a query for the minimum of a metric across all scraped processes."""
     return f"min by ({by}) (etcd_dr_{metric}{_selector(labels)})"
 
 

@@ -30,7 +30,6 @@ _FAULT_BY_REASON = {
 }
 """Fault codes by substring of OpenSSL's error reason. The first match wins."""
 EXPIRY_FAULTS = frozenset({"expired", "client-expired"})
-"""The results of `classify_tls_error` for an expired server or client certificate."""
 # The client connection preface and an empty SETTINGS frame (RFC 9113, 3.4). etcd uses it to detect HTTP/2.
 _HTTP2_PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + bytes((0, 0, 0, 4, 0, 0, 0, 0, 0))
 # How long to wait for the server to reject the client certificate. This covers a round trip to a busy server.
@@ -50,7 +49,7 @@ def classify_tls_error(error: ssl.SSLError) -> str:
 
 
 class ConnectionDiagnosis(NamedTuple):
-    """The cause of a connection failure: a fault code, a message fragment and the TLS error, if any."""
+    """The cause of a connection failure."""
 
     code: str
     detail: str = ""
@@ -68,13 +67,8 @@ def diagnose_connection(
 ) -> ConnectionDiagnosis | None:
     """Open a test connection to find out why gRPC cannot connect. Return None if no problem is found.
 
-    Client libraries report only vague errors such as "socket closed". This function checks, in order:
-
-    1. Whether the hostname resolves and the port accepts a connection.
-    2. Without TLS (`context` is None): whether the server expects TLS, supports only HTTP/1, or does not respond. A
-       suspended process accepts connections but never responds.
-    3. With TLS: whether the server's certificate is valid, and whether the server supports TLS and HTTP/2.
-    4. Whether the server rejects the client certificate. TLS 1.3 reports this after the handshake, so it takes a read.
+    Client libraries report only vague errors such as "socket closed". The test includes a read, because a suspended
+    process still accepts connections, and TLS 1.3 rejects a client certificate only after the handshake.
 
     `name` overrides the hostname expected in the certificate. `seconds` is the timeout for each step. The only data
     sent is an HTTP/2 preface or an HTTP request line. Network errors are never raised.
@@ -164,5 +158,4 @@ def _probe_plaintext(request: bytes, dial: Callable[[], socket.socket]) -> bytes
 
 
 def format_error_fragment(error: object) -> str:
-    """Format an OpenSSL or OS error for use in the middle of a sentence."""
     return str(error).replace("_", " ").lower()

@@ -1,12 +1,9 @@
 """Endpoints, tunnels and client credentials for connections to etcd members.
 
-Every connection to a member is opened by `Endpoint.dial`, or by gRPC if there is no tunnel.
-
 Credential files are read on every use, because certificates are rotated while the process runs. Key material never
 appears in reprs, errors or logs.
 
-The cryptography library is imported on first use. Importing it takes as long as querying a member, and connections
-without TLS do not need it.
+The cryptography library is imported lazily, because it is slow to load and only TLS needs it.
 """
 
 from __future__ import annotations
@@ -72,11 +69,7 @@ class Tunnel(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """A parsed member URL.
-
-    `host` is a DNS name or an IP address without brackets. If this machine cannot reach `host`, connections use the
-    hostname `alias` or go through `tunnel`.
-    """
+    """A parsed member URL. `host` has no brackets. If it is unreachable, connections use `alias` or `tunnel`."""
 
     url: str
     host: str
@@ -87,7 +80,6 @@ class Endpoint:
 
     @property
     def address(self) -> str:
-        """The `host:port` string, with brackets around an IPv6 address."""
         return join_host_port(self.host, self.port)
 
     def dial(self, seconds: float) -> socket.socket:
@@ -103,10 +95,7 @@ class Endpoint:
 
 
 class InMemoryFile(PosixPath):
-    """A path whose content is kept in memory.
-
-    It represents a key of a Secret or ConfigMap, or a file on a node (`NODE:PATH`).
-    """
+    """An in-memory copy of a Secret or ConfigMap key, or of a file on a node (`NODE:PATH`)."""
 
     body: bytes
 
@@ -121,7 +110,6 @@ class TunneledEtcd(EtcdSection):
 
 
 def parse_endpoint(url: str) -> Endpoint:
-    """Parse `https://host:port` or `http://host:port`. Raises ConfigError for any other format."""
     with contextlib.suppress(ValueError):
         parts = urlsplit(url)
         if parts.username is not None or parts.password is not None:
@@ -162,10 +150,9 @@ class ClientIdentity:
 
 @dataclass(frozen=True, slots=True)
 class TlsMaterial:
-    """The trusted CAs, client certificate and verification settings for a TLS connection.
+    """The certificates and verification settings for a TLS connection.
 
-    If `ca_file` is None, `ca_pem` is the system CA bundle, or None if there is no bundle. `expected_name` overrides the
-    hostname that the member's certificate must contain. `skips_verification` disables all checks of that certificate.
+    If `ca_file` is None, `ca_pem` is the system CA bundle, or None if there is no bundle.
     """
 
     ca_file: Path | None
@@ -176,12 +163,10 @@ class TlsMaterial:
 
 
 def read_tls_material(section: EtcdSection) -> TlsMaterial:
-    """Read the configured CA file, client certificate and key.
+    """Read the configured CA file, client certificate and key. Raises ConfigError.
 
     Like etcdctl, this falls back to the system CA bundle, not to the one included in gRPC. An expired client
     certificate is still used, because only the member's clock determines whether it is valid.
-
-    Raises ConfigError, with the file as its subject, if a file is missing or invalid or if the key does not match.
     """
     if section.cacert is None:
         ca_pem = _read_system_ca_bundle()
@@ -206,7 +191,6 @@ def read_tls_material(section: EtcdSection) -> TlsMaterial:
 
 
 def read_configured_password(section: EtcdSection) -> str:
-    """Return the configured user's password. Raises ConfigError if the password file is unset or invalid."""
     if section.password_file is None:
         raise ConfigError(
             f"password_file is not set for user {section.username}",
@@ -218,7 +202,6 @@ def read_configured_password(section: EtcdSection) -> str:
 
 
 def read_password(path: Path) -> str:
-    """Read a password file, ignoring trailing blank lines. Raises ConfigError if it is unreadable or invalid."""
     try:
         password = _read_file(path, description="password file").decode()
     except UnicodeDecodeError as error:
@@ -245,10 +228,9 @@ def read_password(path: Path) -> str:
 
 
 def create_verifying_context(material: TlsMaterial, *, protocols: Sequence[str] = ()) -> ssl.SSLContext:
-    """Create a TLS context that verifies the server as configured and presents the client certificate.
+    """Create a TLS context that verifies the server as gRPC does.
 
-    As in gRPC, an intermediate CA in the CA file is a trust anchor, and the common name is not treated as a hostname.
-    Raises ConfigError if a file cannot be loaded.
+    An intermediate CA in the CA file is a trust anchor, and the common name is not treated as a hostname.
     """
     if material.skips_verification:
         return create_unverified_context(material, protocols=protocols)
@@ -266,8 +248,7 @@ def create_verifying_context(material: TlsMaterial, *, protocols: Sequence[str] 
 def create_unverified_context(material: TlsMaterial | None = None, *, protocols: Sequence[str] = ()) -> ssl.SSLContext:
     """Create a TLS context that accepts any server certificate.
 
-    Do not send secrets over it unless the user has disabled verification. Raises ConfigError if the client certificate
-    cannot be loaded.
+    Do not send secrets over it unless the user has disabled verification.
     """
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname = False
@@ -276,10 +257,7 @@ def create_unverified_context(material: TlsMaterial | None = None, *, protocols:
 
 
 def read_certificates(path: Path, role: CertificateRole) -> tuple[Certificate, ...]:
-    """Return the details of the client certificate in a file, or of every certificate in a CA file.
-
-    Raises ConfigError if the file is unreadable or invalid.
-    """
+    """Describe the client certificate in a file, or every certificate in a CA file."""
     is_ca = role is CertificateRole.CA
     description = "CA file" if is_ca else "client certificate"
     pem = _read_file(path, description=description, rejects_utf16=not is_ca)
@@ -290,7 +268,6 @@ def read_certificates(path: Path, role: CertificateRole) -> tuple[Certificate, .
 
 
 def describe_certificate(certificate: x509.Certificate, role: CertificateRole, source: str) -> Certificate:
-    """Convert an X.509 certificate to a `Certificate`. Raises ValueError if one of its fields is malformed."""
     key_id, issuer_key_id, _ = parse_extensions(certificate)
     return Certificate(
         role=role,
@@ -306,10 +283,7 @@ def describe_certificate(certificate: x509.Certificate, role: CertificateRole, s
 
 
 def parse_extensions(certificate: x509.Certificate) -> tuple[str, str, tuple[str, ...]]:
-    """Return a certificate's subject key ID, authority key ID and subject alternative names.
-
-    The IDs are hexadecimal. A missing extension results in an empty value.
-    """
+    """Return the hexadecimal subject and authority key IDs, and the subject alternative names."""
     from cryptography import x509  # noqa: PLC0415 - cryptography is slow to import
 
     key_id = issuer_key_id = ""
@@ -326,7 +300,6 @@ def parse_extensions(certificate: x509.Certificate) -> tuple[str, str, tuple[str
 
 
 def _read_system_ca_bundle() -> bytes | None:
-    """Return the system CA bundle. OpenSSL's path, which honors SSL_CERT_FILE, is tried before Go's paths."""
     openssl_bundle = ssl.get_default_verify_paths().cafile
     for path in ([openssl_bundle] if openssl_bundle else []) + list(_CA_BUNDLE_PATHS):
         with contextlib.suppress(OSError):
@@ -396,7 +369,6 @@ def _parse_certificates(pem: bytes, path: Path, *, description: str) -> list[x50
 
 @contextlib.contextmanager
 def _translate_load_errors(path: Path | None, *, description: str) -> Iterator[None]:
-    """Convert errors from loading a certificate or key file to ConfigError."""
     try:
         yield
     except (OSError, ValueError) as error:
@@ -414,7 +386,6 @@ def _inspect_hint(path: Path) -> str:
 
 
 def openssl_hint(instruction: str, path: Path, arguments: str) -> str:
-    """Return a hint with the command that runs openssl on a local file, a key of a Secret, or a file on a node."""
     file = str(path)
     if isinstance(path, InMemoryFile):
         if command := print_key_command(file):

@@ -29,8 +29,6 @@ _LEVEL_RANKS: dict[Level, int] = {"debug": 10, "info": 20, "warning": 30, "error
 
 
 class SystemClock:
-    """A `Clock` that reads the system time."""
-
     def now(self) -> datetime:
         return datetime.now(UTC)
 
@@ -46,8 +44,8 @@ def steady_seconds() -> float:
 class ServiceClock(SystemClock):
     """A thread-safe clock for long-running processes that ignores brief jumps of the system time.
 
-    A jump of up to `MOST_SKEW` takes effect only after it has persisted for a minute. Until then, the time advances
-    with the monotonic clock. A larger jump takes effect immediately, so that the clock skew checks can detect it.
+    A jump of up to `MAX_CLOCK_SKEW` takes effect only after it has persisted for a minute. A larger jump takes effect
+    immediately, so that the clock skew checks can detect it.
     """
 
     def __init__(self, machine: Clock | None = None, *, steady: Callable[[], float] = steady_seconds) -> None:
@@ -73,8 +71,6 @@ class ServiceClock(SystemClock):
 
 
 class SystemTokens:
-    """A `TokenSource` that generates random hexadecimal tokens."""
-
     def token(self) -> str:
         return os.urandom(6).hex()
 
@@ -101,7 +97,7 @@ class CancellationSwitch:
         return self._reason
 
     def cancel(self, reason: str) -> None:
-        """Request cancellation. Only the first reason is recorded. Safe to call from a signal handler."""
+        """Request cancellation. Only the first reason is recorded."""
         if self._reason:
             return
         self._reason = reason or "cancelled"
@@ -129,7 +125,6 @@ class CancellationSwitch:
                 self._run_callback(callback_id)
 
     def _run_callback(self, callback_id: int) -> None:
-        """Run a callback unless another thread has already run or unregistered it."""
         with self._mutex:
             callback = self._callbacks.pop(callback_id, None)
         if callback is not None:
@@ -137,8 +132,6 @@ class CancellationSwitch:
 
 
 class CancellablePause:
-    """Sleeps for a given time, and raises Cancelled as soon as the operation is canceled."""
-
     def __init__(self, cancellation: Cancellation) -> None:
         self._cancellation = cancellation
 
@@ -156,10 +149,9 @@ class CancellablePause:
 def configure_allocator() -> None:
     """Limit the amount of freed memory that glibc retains. Call this before starting any threads.
 
-    glibc returns a large block to the system only if it was allocated with mmap. After the first such block is freed,
-    glibc raises the mmap threshold, up to 32 MiB (mallopt(3), M_MMAP_THRESHOLD). Upload buffers then accumulate in
-    arenas that never shrink, which took 220 MB of private memory instead of 110 MB for a 1.3 GB snapshot. A fixed
-    threshold disables this adjustment. The function does nothing with other C libraries.
+    glibc raises its mmap threshold as large blocks are freed (mallopt(3), M_MMAP_THRESHOLD). Upload buffers then
+    accumulate in arenas that never shrink, which doubled private memory to 220 MB for a 1.3 GB snapshot. A fixed
+    threshold prevents this.
     """
     if not sys.platform.startswith("linux"):
         return
@@ -173,10 +165,9 @@ def configure_allocator() -> None:
 
 
 class EventLog:
-    """An `EventSink` that writes one line of JSON or text per event, with a UTC timestamp in milliseconds.
+    """Writes one line of JSON or text per event (see docs/development/internals.md).
 
-    Write errors are ignored, so a broken log stream never interrupts an operation. See docs/development/internals.md
-    for the event names.
+    Write errors are ignored, so a broken log stream never interrupts an operation.
     """
 
     # matches the configuration key
@@ -188,7 +179,6 @@ class EventLog:
         self._lock = threading.Lock()
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | int | float | bool | None) -> None:
-        """Write an event if its level is at least the configured log level."""
         if _LEVEL_RANKS[level] < self._min_rank:
             return
         timestamp = self._clock.now().astimezone(UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
@@ -200,8 +190,6 @@ class EventLog:
 
 
 class NoEvents:
-    """An `EventSink` that discards all events."""
-
     def emit(self, event: str, *, level: Level = "info", **fields: str | int | float | bool | None) -> None: ...
 
 
@@ -223,7 +211,6 @@ def _format_text_line(line: dict[str, Any]) -> str:
 
 
 def _format_value(value: object) -> str:
-    """Format a log value, escaping control characters and adding quotes if it is empty or contains spaces."""
     text = "" if value is None else str(value)
     safe = "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
     return f'"{safe}"' if " " in safe or not safe else safe

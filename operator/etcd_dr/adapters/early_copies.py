@@ -28,8 +28,6 @@ _POLL_SECONDS = 0.1
 
 @dataclass(frozen=True, slots=True)
 class _NotifyingFileSink:
-    """A `FileSink` wrapper that calls `follow` with the temporary path of each new file."""
-
     files: FileSink
     follow: Callable[[Path], None]
 
@@ -73,10 +71,7 @@ def _copy_growing_file(source: int, copy: Path, stop: Event) -> None:
 
 
 def finish_copy(file: Path, copy: Path, *, check: Callable[[], object]) -> None:
-    """Make `copy` identical to `file` by rewriting the blocks that differ, and flush it to disk.
-
-    `check` is called after each block and may raise to cancel the operation.
-    """
+    """Rewrite the blocks of `copy` that differ from `file`, and flush them. `check` may raise to cancel."""
     with file.open("rb") as source, copy.open("r+b", buffering=0) as target:
         offset = 0
         while block := source.read(_COMPARE_BLOCK_BYTES):

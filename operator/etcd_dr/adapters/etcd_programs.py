@@ -21,11 +21,9 @@ _VERSION_ARGUMENTS: Mapping[ProgramName, str] = {"etcd": "--version", "etcdctl":
 
 
 class InstalledPrograms:
-    """Finds runnable etcd binaries in the given directories, and then in the search path.
+    """Finds runnable etcd binaries in the given directories, their `etcd-*` subdirectories, and then the search path.
 
-    A directory may contain the binaries directly or in `etcd-*` subdirectories, as extracted from etcd's release
-    archives. Versions are determined by running each binary, not from directory names. If two binaries have the same
-    version, the first is used.
+    Versions are determined by running each binary. The first binary of each version is used.
     """
 
     def __init__(self, directories: Sequence[Path], *, search_path: str = "") -> None:
@@ -68,10 +66,6 @@ class InstalledPrograms:
 
 
 def _reported_version(path: Path, argument: str) -> str:
-    """Return the version that a binary prints, such as `3.5.30`, or an empty string if it fails or prints none.
-
-    Raises OSError if the binary cannot be started, and TimeoutExpired if it hangs.
-    """
     try:
         result = subprocess.run(
             [path, argument],
@@ -90,7 +84,6 @@ def _reported_version(path: Path, argument: str) -> str:
 
 
 def tool_directories_from_environment(environ: Mapping[str, str]) -> list[Path]:
-    """Return the directories set in `ETCD_DR_TEST_ETCD_DIRS` and `ETCD_DR_TOOLS_DIR`, in that order."""
     names = [*environ.get("ETCD_DR_TEST_ETCD_DIRS", "").split(os.pathsep), environ.get("ETCD_DR_TOOLS_DIR", "")]
     return [Path(name) for name in names if name]
 
@@ -103,10 +96,7 @@ def choose_program(
     search_locations: Sequence[str],
     must_bump: bool = False,
 ) -> EtcdProgram:
-    """Return the newest binary that is compatible with the server version.
-
-    Raises ToolMissing if there is none. `name` and `search_locations` are used only in that error.
-    """
+    """Return the newest binary that is compatible with the server version, or raise ToolMissing."""
     programs = {program.version: program for program in candidates}
     chosen = choose_version(list(programs), server, must_bump=must_bump)
     if chosen is not None:

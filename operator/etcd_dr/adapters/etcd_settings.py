@@ -15,7 +15,7 @@ This module relies on the following etcd behavior:
 - The file is parsed with yaml.v2 and then as JSON. Only the first document is used, `y` is true, a tab may follow the
   colon, keys are case-insensitive, and 12:30 is a string.
 
-An empty configuration file selects etcd's defaults. An unreadable file instead produces a `ConfigFault`, and all
+An empty configuration file selects etcd's defaults. An unreadable file instead produces a `ConfigFileFault`, and all
 settings are then unknown.
 """
 
@@ -118,8 +118,6 @@ _DEFAULTS = {
 
 
 class _GoYamlLoader(yaml.SafeLoader):
-    """A YAML loader that resolves unquoted scalars like Go's yaml.v2."""
-
     bool_values: ClassVar[dict[str, bool]] = {**yaml.SafeLoader.bool_values, "y": True, "n": False}
 
     def construct_number(self, node: yaml.ScalarNode) -> object:
@@ -144,7 +142,6 @@ class EtcdConfigFile:
 
     @classmethod
     def from_script_output(cls, path: str, output: bytes) -> EtcdConfigFile:
-        """Parse the output of the `READ_CONFIG` script. Empty output means that the file could not be read."""
         status_line, _, text = output.partition(b"\n")
         if status_line.strip() == b"text":
             return cls.parse(path, text)
@@ -156,7 +153,6 @@ class EtcdConfigFile:
 
     @classmethod
     def parse(cls, path: str, text: bytes) -> EtcdConfigFile:
-        """Parse the file contents into settings keyed by flag name. Parse errors are reported in `fault`."""
         decoded = text.decode(errors="replace")
         try:
             document = _load(text)
@@ -175,7 +171,6 @@ class EtcdConfigFile:
 
 
 def parse_distribution_config(text: str) -> Mapping[str, object]:
-    """Parse a Kubernetes distribution's YAML configuration, or return an empty mapping if it is invalid."""
     try:
         document = yaml.safe_load(text)
     except yaml.YAMLError:
@@ -217,13 +212,10 @@ class JoinSettings:
 
 @dataclass(frozen=True, slots=True)
 class EtcdSettings:
-    """The arguments, environment and configuration file of an etcd process.
+    """The arguments (without the program name), environment and configuration file of an etcd process.
 
-    Attributes:
-        arguments: The command line without the program name.
-        uncertainty: The reason why etcd's actual settings may differ, such as a wrapper script. Usually empty.
-        config: The --config-file, or None if it is not used or has not been read.
-        server: The Kubernetes distribution server that starts etcd, if any.
+    `uncertainty` explains why the actual settings may differ, for example because of a wrapper script. `config` is None
+    if no --config-file is used or it has not been read.
     """
 
     arguments: Sequence[str]
@@ -238,7 +230,6 @@ class EtcdSettings:
 
     @property
     def config_file(self) -> str:
-        """The --config-file path as etcd sees it, or an empty string if it is not set."""
         return self.flags.get(_CONFIG_FILE) or self.environment.get(variable_name(_CONFIG_FILE)) or ""
 
     @property
@@ -251,14 +242,12 @@ class EtcdSettings:
 
     @property
     def knows_data_dir(self) -> bool:
-        """Whether the data directory is set explicitly or is certain to be the default."""
         if self.config_file and self._file_settings is None:
             return False
         return self.get("data-dir") is not None or not self.uncertainty
 
     @property
     def unknown_reason(self) -> str:
-        """The reason why the data directory cannot be determined."""
         if fault := self.config_fault:
             return f"etcd is started with --config-file {fault.path}, which {fault.problem}"
         return self.uncertainty or f"etcd's settings are in {self.config_file}, which could not be read"
@@ -301,7 +290,6 @@ class EtcdSettings:
         }
 
     def _default(self, name: str) -> str | None:
-        """Return the default for a setting that the configuration file omits, or None if it is unknown."""
         member_name = self.get("name") or _DEFAULTS["name"]
         if name == "data-dir":
             return f"{member_name}.etcd"
@@ -355,10 +343,7 @@ class EtcdSettings:
         return self.uncertainty
 
     def _locate_force_flag(self, files: Mapping[str, str]) -> tuple[str, str]:
-        """Return a description of where --force-new-cluster is set, and the path of the file if it is known.
-
-        Both are empty if the flag is not set.
-        """
+        """Return where --force-new-cluster is set, as a description and a file path. Both may be empty."""
         # After a cluster reset, k3s leaves the flag in the file until its next start.
         if self.get(_FORCE_NEW_CLUSTER) not in _TRUE_VALUES or self.server is not None:
             return "", ""
@@ -390,7 +375,6 @@ class EtcdSettings:
 
 
 def settings_to_join(members: Mapping[str, Sequence[str]]) -> dict[str, str]:
-    """Return the bootstrap settings for joining an existing cluster with these members."""
     cluster = ",".join(f"{name}={url}" for name, urls in members.items() for url in urls)
     return {"initial-cluster": cluster, "initial-cluster-state": "existing"}
 
@@ -405,17 +389,13 @@ def config_to_join(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
 
 
 def wrapper_problem(program: str, script: bytes) -> str:
-    """Return a warning if a wrapper script may not forward its settings to etcd, or an empty string otherwise.
-
-    For example, a wrapper that starts a container or resets the environment would ignore any overrides.
-    """
+    """Return a warning if a wrapper script may not forward its settings to etcd, or an empty string otherwise."""
     if not script or _FORWARDS_ARGUMENTS.search(script.decode(errors="replace").replace("\\\n", " ")):
         return ""
     return f"{program} is a wrapper script that may not pass flags and environment variables on to etcd"
 
 
 def locate_setting(name: str, files: Mapping[str, str]) -> tuple[str, int] | None:
-    """Return the path and number of the last line that sets a flag, its variable or its key, or None."""
     pattern = re.compile(rf"(?<![\w-])-{{0,2}}{re.escape(name)}(?![\w-])|(?<!\w){variable_name(name)}(?!\w)")
     for path, text in reversed(list(files.items())):
         for number, line in reversed(list(enumerate(text.splitlines(), start=1))):
@@ -425,12 +405,10 @@ def locate_setting(name: str, files: Mapping[str, str]) -> tuple[str, int] | Non
 
 
 def variable_name(flag: str) -> str:
-    """Return the name of the environment variable that corresponds to an etcd flag."""
     return "ETCD_" + flag.upper().replace("-", "_")
 
 
 def _are_equivalent(left: str, right: str) -> bool:
-    """Return whether two setting values are equivalent, ignoring list order and the spelling of booleans."""
     if left in _TRUE_VALUES or right in _TRUE_VALUES:
         return left in _TRUE_VALUES and right in _TRUE_VALUES
     return set(_split_list(left)) == set(_split_list(right)) or {left, right} <= set(_FALSE_VALUES)

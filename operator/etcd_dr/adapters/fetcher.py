@@ -32,7 +32,6 @@ FORMAT = 1
 SNAPSHOT_FILE_NAME = "db"
 """The file name of the decoded snapshot. The file appears only after all other output is complete."""
 CHECKSUMS_FILE_NAME = "checksums"
-"""The name of the file that lists the checksum of each snapshot block, one per line."""
 BLOCK_BYTES = 64 << 10
 _READ_BYTES = 1 << 20
 _CONNECT_TIMEOUT_SECONDS = 5.0
@@ -45,7 +44,6 @@ def checksum(block: bytes) -> bytes:
 
 
 def serialize_order(download: Download) -> str:
-    """Return the JSON content of the order file, which tells the Job what to download."""
     stages = [{"name": stage.name, "parameters": dict(stage.parameters)} for stage in download.stages]
     return json.dumps(
         {
@@ -61,10 +59,6 @@ def serialize_order(download: Download) -> str:
 
 
 def fetch(order: dict[str, Any], directory: Path) -> None:
-    """Download and decode a snapshot into `directory`, and write its block checksums next to it.
-
-    Raises StoreError, SnapshotDamaged, UnsupportedFormat or OSError.
-    """
     from etcd_dr.adapters.codec import EnvelopeDecoder, file_key  # noqa: PLC0415 - loads cryptography
 
     if order.get("format") != FORMAT:
@@ -91,8 +85,6 @@ def fetch(order: dict[str, Any], directory: Path) -> None:
 
 
 class _BlockChecksumWriter:
-    """Writes a file and computes the checksum of each block."""
-
     def __init__(self, file: BinaryIO) -> None:
         self._file = file
         self._checksums: list[bytes] = []

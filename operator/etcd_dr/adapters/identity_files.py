@@ -23,10 +23,9 @@ _MAX_FILE_BYTES = 1 << 20
 
 
 def known_keys(encryption: EncryptionSection) -> AvailableKeys:
-    """Return the public keys of the available identities, and the recipients configured for new snapshots.
+    """Return the public keys of the available identities, and the configured recipients.
 
-    Missing identity files are skipped. Files whose public keys cannot be derived, such as passphrase-protected files
-    and plugin identities, are listed by path.
+    Files whose public keys cannot be derived, such as plugin identities, are listed by path.
     """
     recipients: set[str] = set()
     unidentified_files: list[str] = []
@@ -78,10 +77,6 @@ def _content_lines(text: str) -> list[str]:
 
 
 def _derive_recipients(path: Path) -> Iterator[str]:
-    """Yield the public key of each identity in a file.
-
-    Raises OSError if the file is unreadable, and ValueError if a public key cannot be derived.
-    """
     text = _read_text(path)
     if "-----BEGIN" in text and "PRIVATE KEY-----" in text:
         yield _ssh_recipient(text)

@@ -125,7 +125,6 @@ def _recovery_directory(root: Path, recovery_id: str) -> Path:
 
 
 def _read_if_exists(path: Path, read: Callable[[Path], T]) -> T | None:
-    """Return `read(path)`, or None if the file does not exist."""
     with _translate_os_errors(path):
         try:
             return read(path)
@@ -143,8 +142,6 @@ def _digest(path: Path) -> Digest:
 
 
 class LocalWorkDirectory:
-    """The local directory in which one recovery keeps its working files."""
-
     def __init__(self, directory: Path) -> None:
         self.directory = directory
 
@@ -215,7 +212,6 @@ class LocalWorkDirectory:
 
 
 def free_bytes_for(directory: Path) -> int:
-    """Return the disk space available to a directory that may not exist yet. Raises FileUnreadable."""
     with _translate_os_errors(directory):
         existing = next(path for path in (directory, *directory.parents) if path.exists())
         if not existing.is_dir() or not os.access(existing, os.W_OK | os.X_OK):

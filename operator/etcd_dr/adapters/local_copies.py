@@ -25,7 +25,6 @@ class LocalCopy:
 
 
 def find_local_copies(recoveries: Path) -> list[LocalCopy]:
-    """Return the copies left by all recoveries of one cluster, oldest recovery first."""
     copies = []
     for work in sorted(recoveries.glob("*/work")):
         for entry in sorted(work.glob("*")):

@@ -28,7 +28,6 @@ _FLUSH_INTERVAL_BYTES = 256 << 20
 
 @contextmanager
 def translate_disk_full(location: Path, *, next_step: str) -> Iterator[None]:
-    """Convert out-of-space errors in the `with` block to LocalStorageFull. Other errors propagate unchanged."""
     try:
         yield
     except OSError as error:
@@ -44,7 +43,6 @@ def translate_disk_full(location: Path, *, next_step: str) -> Iterator[None]:
 
 @contextmanager
 def translate_file_errors(location: Path, *, next_step: str) -> Iterator[None]:
-    """Convert out-of-space errors in the `with` block to LocalStorageFull, and any other OSError to FileUnreadable."""
     try:
         with translate_disk_full(location, next_step=next_step):
             yield
@@ -75,7 +73,6 @@ def read_user_file(
     limit_bytes: int = -1,
     next_step: str,
 ) -> bytes:
-    """Read a user-specified file. On failure, raises `error_type` with `description` in the message."""
     try:
         with path.open("rb") as file:
             return file.read(limit_bytes)
@@ -85,7 +82,6 @@ def read_user_file(
 
 
 def check_disk_space(directory: Path, needed_bytes: int, *, purpose: str, next_step: str) -> None:
-    """Raise LocalStorageFull if `directory` has less than `needed_bytes` of free space."""
     with translate_file_errors(directory, next_step=next_step):
         stats = os.statvfs(directory)
     free_bytes = stats.f_bavail * stats.f_frsize
@@ -100,7 +96,6 @@ def check_disk_space(directory: Path, needed_bytes: int, *, purpose: str, next_s
 
 
 def make_directory(directory: Path) -> None:
-    """Create a directory and any missing parents with mode 0700. Existing directories are not changed."""
     if directory.exists():
         return
     make_directory(directory.parent)
@@ -109,7 +104,6 @@ def make_directory(directory: Path) -> None:
 
 
 def sync_directory(directory: Path) -> None:
-    """Flush a directory's entries to disk."""
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         os.fsync(descriptor)
@@ -118,10 +112,9 @@ def sync_directory(directory: Path) -> None:
 
 
 def copy_file(file: Path, copy: Path, *, check: Callable[[], object], may_link: bool = False) -> None:
-    """Copy a file with mode 0600 and sync it to disk. If `may_link` is set, try a hard link first.
+    """Copy a file durably, sharing blocks if possible (copy_file_range(2)).
 
-    The copy shares blocks with the original if the file system supports it (copy_file_range(2)). `check` is called
-    after each chunk and can raise an exception to abort. The caller must then remove the partial copy.
+    `check` can raise an exception to abort. The caller must then remove the partial copy.
     """
     if may_link:
         with suppress(OSError):
@@ -140,11 +133,7 @@ def copy_file(file: Path, copy: Path, *, check: Callable[[], object], may_link: 
 
 @contextmanager
 def memory_file(body: bytes) -> Iterator[int]:
-    """Yield the descriptor of an anonymous in-memory file that contains `body`.
-
-    Use this to pass a secret to a program or library without writing it to disk. The file has mode 0600, is positioned
-    at offset 0, and can also be opened as /dev/fd/N.
-    """
+    """Yield the descriptor of an in-memory file, to pass a secret without writing it to disk."""
     descriptor = memfd_create("etcd-dr")
     try:
         os.fchmod(descriptor, 0o600)
@@ -169,7 +158,6 @@ def write_if_absent(path: Path, body: bytes) -> bool:
 
 
 def write_atomically(path: Path, body: bytes) -> None:
-    """Create or replace a file atomically and durably."""
     _write_temp_file(path, body).replace(path)
     sync_directory(path.parent)
 
@@ -193,17 +181,15 @@ def _open_temp_file(path: Path) -> tuple[int, Path]:
 
 
 def write_all(descriptor: int, data: bytes | bytearray | memoryview) -> None:
-    """Write all of `data`, continuing after partial writes."""
     remaining = memoryview(data)
     while remaining:
         remaining = remaining[os.write(descriptor, remaining) :]
 
 
 class AtomicFileSink:
-    """Creates output files that appear atomically when committed. Implements `FileSink`.
+    """A `FileSink` whose files appear atomically when committed.
 
-    `link` creates a hard link, and may fail on file systems without them. Set `is_durable` to False to skip fsync for
-    files that are verified before reuse.
+    Set `is_durable` to False to skip fsync for files that are verified before reuse.
     """
 
     def __init__(self, *, link: Callable[[Path, Path], None] = os.link, is_durable: bool = True) -> None:
@@ -232,7 +218,7 @@ class AtomicFileSink:
 
 
 class AtomicFileWriter:
-    """A temporary file that is moved to its destination on commit. Implements `PartFile`."""
+    """A `PartialFile` that is moved to its destination on commit."""
 
     def __init__(
         self, destination: Path, *, overwrite: bool, link: Callable[[Path, Path], None], is_durable: bool

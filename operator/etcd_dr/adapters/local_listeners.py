@@ -36,7 +36,6 @@ def find_local_http_urls(endpoint: Endpoint) -> list[str]:
 
 
 def _is_local_host(host: str) -> bool:
-    """Return whether a host resolves to this machine, by trying to bind to its address."""
     try:
         family, _, _, _, address = socket.getaddrinfo(host, 0, type=socket.SOCK_STREAM)[0]
         with socket.socket(family) as probe:
@@ -47,7 +46,6 @@ def _is_local_host(host: str) -> bool:
 
 
 def _process_http_urls(pid: int, command: tuple[str, ...], *, port: int) -> list[str]:
-    """Return the HTTP-only listen URLs of an etcd process, or an empty list if its client port is not `port`."""
     from etcd_dr.adapters.etcd_settings import EtcdConfigFile, EtcdSettings  # noqa: PLC0415 - loads yaml
 
     def read(path: str) -> bytes:

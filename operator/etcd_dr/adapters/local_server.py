@@ -54,7 +54,6 @@ def find_server(root: Path = Path("/")) -> DistributionServer | None:
 
 
 def _may_exist(path: Path) -> bool:
-    """Return whether a path exists, assuming that it does if permission is denied."""
     try:
         path.stat()
     except PermissionError:

@@ -36,7 +36,6 @@ class LoopThread:
         return self._is_stopped
 
     def submit(self, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
-        """Schedule a coroutine and return a future that can cancel it. Raises LoopClosed after `stop`."""
         try:
             with self._lock:  # a coroutine scheduled after `stop` would never complete
                 return asyncio.run_coroutine_threadsafe(coroutine, self._ensure_loop())
@@ -55,7 +54,6 @@ class LoopThread:
             raise LoopClosed from error
 
     def call_soon(self, callback: Any, *arguments: Any) -> None:
-        """Schedule a callback in the loop's thread. Does nothing if the loop is not running."""
         with self._lock:
             if self._loop is not None and not self._is_stopped:
                 self._loop.call_soon_threadsafe(callback, *arguments)
@@ -91,7 +89,6 @@ class LoopThread:
 
 
 async def _cancel_all_tasks() -> None:
-    """Cancel all remaining tasks and notify the threads that are waiting for them."""
     for _ in range(_MAX_CANCEL_ROUNDS):  # a server may accept a connection and start a new task in the meantime
         tasks = asyncio.all_tasks() - {asyncio.current_task()}
         if not tasks:

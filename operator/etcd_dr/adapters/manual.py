@@ -1,11 +1,7 @@
 """The offline manual, which is bundled in the wheel or read from `docs/` in a source checkout.
 
-- A page's name is its path without `docs/` and `.md`. A folder's index page has the name of the folder. A section's
-  name is `page/anchor`.
-- `aliases.toml` lists the former names of pages and sections, and additional search keywords.
-- Links to pages are rewritten as paths relative to `docs/`, which `etcd-dr docs` accepts. Other links become URLs.
-- Identifiers in a query (`db.near_quota`, `--keep-last`, `EtcdDRQuorumLost`) are matched literally, first in table rows
-  and then in body text. Other queries use full-text search.
+A page's name is its path without `docs/` and `.md`, and a section's name is `page/anchor`. `aliases.toml` lists former
+names and additional search keywords. Links to pages are rewritten so that `etcd-dr docs` accepts them.
 """
 
 from __future__ import annotations
@@ -45,7 +41,6 @@ _FOLDERS = ("getting-started", "how-to", "runbooks", "concepts", "reference", "d
 _ALIASES_FILE = "aliases.toml"
 _MAX_RESULTS = 6
 _MAX_COMBINED_SECTIONS = 3
-"""The maximum number of sections whose table rows are combined into one search result."""
 _DEVELOPER_PAGES = ("architecture", "development", "decisions", "benchmarks", "stored-format")
 
 
@@ -56,7 +51,6 @@ class ManualPage:
     name: str
     text: str
     page_title: str = ""
-    """For a section, the title of the page that contains it."""
 
     @property
     def title(self) -> str:
@@ -83,7 +77,6 @@ class Manual:
 
     @classmethod
     def installed(cls, package: Path = Path(etcd_dr.__file__).parent) -> Manual:
-        """Load the manual that ships with this package. Raises FileUnreadable if it is missing."""
         manual = cls(_manual_directory(package))
         if not manual.pages:
             raise FileUnreadable(
@@ -95,7 +88,6 @@ class Manual:
 
     @staticmethod
     def pitr_script() -> bytes:
-        """Return the standalone point-in-time recovery script. Raises FileUnreadable if it is missing."""
         script = _manual_directory(Path(etcd_dr.__file__).parent) / "moment.py"
         try:
             return script.read_bytes()
@@ -107,7 +99,6 @@ class Manual:
             ) from error
 
     def contents(self) -> Iterator[tuple[str, Sequence[ManualPage]]]:
-        """Yield the table of contents: each heading of the folders' index pages, with the pages listed under it."""
         yield "In an outage", [self.page(_OUTAGE)]
         for folder in _FOLDERS:
             index = self.page(folder)
@@ -143,7 +134,6 @@ class Manual:
         ]
 
     def unmentioned_words(self, query: str) -> list[str]:
-        """Return the words of a query that no page contains. `find` ignores them or searches for similar words."""
         if self._find_by_name(query) is not None:
             return []
         return [word for word in dict.fromkeys(WORD_PATTERN.findall(query.lower())) if not self._index.contains(word)]
@@ -172,7 +162,6 @@ class Manual:
         return self._find_by_current_name(name, fragment)
 
     def _find_by_current_name(self, name: str, fragment: str) -> ManualPage | None:
-        """Look up a page or section by name, ignoring aliases. The page's folder may be omitted."""
         exact_matches = [page for page in self.pages if page.name == name]
         matches = exact_matches or [page for page in self.pages if page.name.rpartition("/")[2] == name]
         if matches:
@@ -183,14 +172,12 @@ class Manual:
         return self._section(page_name, heading) if page_name else None
 
     def _correct_spelling(self, word: str) -> str:
-        """Return the page name closest to a misspelled word, or an empty string if no correction applies."""
         if not word.isalpha() or self._index.contains(word):
             return ""
         names = [*self.former_names, *(page.name.rpartition("/")[2] for page in self.pages)]
         return next(iter(get_close_matches(word.lower(), names, n=1, cutoff=0.85)), "")
 
     def _section(self, page_name: str, heading: str) -> ManualPage | None:
-        """Return a section and its subsections, or None. `heading` is an anchor or a prefix of the title."""
         parent = next(
             (candidate for candidate in self.pages if page_name in (candidate.name, candidate.name.rpartition("/")[2])),
             None,
@@ -215,9 +202,6 @@ class Manual:
         return ManualPage(f"{parent.name}/{heading}", "\n".join(lines).strip() + "\n", parent.title)
 
     def _find_by_identifier(self, query: str) -> Sequence[ManualSection | ManualPage]:
-        """Return the table rows or sections that document an identifier in the query, such as an error code or a
-        flag.
-        """
         identifiers = extract_identifiers(query)
         if _NAME.fullmatch(query):
             identifiers.append(query)
@@ -244,7 +228,6 @@ class Manual:
 
     @cached_property
     def _runbooks(self) -> Mapping[str, str]:
-        """A mapping from alert names to runbook pages, parsed from the alert reference."""
         alerts = next((page.text for page in self.pages if page.name == _ALERTS), "")
         return {row["alert"]: row["page"] for row in _ALERT.finditer(alerts)}
 
@@ -259,7 +242,6 @@ class Manual:
 
 
 def _importance(page: ManualPage, section: ManualSection) -> float:
-    """Return a section's search multiplier, which favors introductions over index, developer and reference pages."""
     if page.name in _FOLDERS:
         return 0.3
     if section.name == page.name:
@@ -270,7 +252,6 @@ def _importance(page: ManualPage, section: ManualSection) -> float:
 
 
 def _manual_directory(package: Path) -> Path:
-    """Return the manual's directory: `manual/` in an installed package, or `docs/` in a source checkout."""
     checkout = package.parents[1] / "docs"
     return checkout if checkout.is_dir() and not (package / "manual").is_dir() else package / "manual"
 

@@ -22,7 +22,6 @@ _STOP_WORDS = frozenset(
         what when where which who why will with without would you your
     """)
 )
-"""Common words that the search ignores."""
 _HEADING_WEIGHT = 6.0
 _PAGE_WEIGHT = 2.5
 _MIN_SCORE = 1.0
@@ -48,7 +47,6 @@ class ManualSection:
 
 
 def split_sections(name: str, text: str) -> Iterator[ManualSection]:
-    """Yield the sections of a page in order. The first section has the name of the page."""
     parts: list[tuple[str, list[str]]] = []
     is_code = False
     for line in text.splitlines():
@@ -68,7 +66,6 @@ def anchor(title: str) -> str:
 
 
 def find_table_rows(identifier: str, candidates: Iterable[ManualSection]) -> Iterator[tuple[ManualSection, str]]:
-    """Yield (section, Markdown) for each table row that starts with the identifier, including the table header."""
     row = re.compile(rf"^\|[^|]*`{re.escape(identifier)}(?![\w.-])[^|]*\|.*$", re.MULTILINE)
     for section in candidates:
         for match in row.finditer(section.text):
@@ -77,16 +74,11 @@ def find_table_rows(identifier: str, candidates: Iterable[ManualSection]) -> Ite
 
 
 def extract_identifiers(query: str) -> list[str]:
-    """Extract the error codes, flags and other identifiers that must be matched literally from a search query."""
     return [identifier.strip("`'\"") for identifier in _IDENTIFIER.findall(query)]
 
 
 class ManualSearchIndex:
-    """A full-text index of the manual's sections.
-
-    Words in headings and keywords weigh the most, followed by the page's name and title, and then the body text. Rare
-    words weigh more than common words. Words are stemmed, and an unknown word is replaced by its closest match.
-    """
+    """A full-text index that favors headings, keywords and rare words, and tolerates misspellings."""
 
     def __init__(self, entries: Iterable[ManualSection]) -> None:
         self.sections: Sequence[ManualSection] = list(entries)
@@ -97,14 +89,10 @@ class ManualSearchIndex:
                 self._weights.setdefault(word, {})[number] = weight
 
     def contains(self, word: str) -> bool:
-        """Return whether any section contains the word."""
         return all(stem in self._weights for stem in _stems(word))
 
     def search(self, query: str) -> list[ManualSection]:
-        """Return the matching sections, best first.
-
-        If one section is clearly the best match, return only that section.
-        """
+        """Return the matching sections, best first, or only the best if it has a clear lead."""
         ranked = self._rank(query)
         best_score = ranked[0][0] if ranked else 0
         contenders = [section for score, section in ranked if score * _CLEAR_LEAD_FACTOR > best_score]
@@ -137,14 +125,12 @@ class ManualSearchIndex:
         return sorted(results, key=lambda result: -result[0])
 
     def _closest_word(self, word: str) -> str:
-        """Return the indexed word that is most similar to `word`, or an empty string if there is no close match."""
         if word in self._weights:
             return word
         return next(iter(get_close_matches(word, self._weights, n=1, cutoff=0.8)), "")
 
 
 def _word_weights(section: ManualSection) -> Iterator[tuple[str, float]]:
-    """Yield each word of a section with its search weight. Words weigh more in short headings than in long headings."""
     body_counts = Counter(_stems(section.text))
     heading = set(_stems(section.title))
     boosts = dict.fromkeys(_stems(f"{section.name} {section.page_title}"), _PAGE_WEIGHT)
@@ -160,5 +146,4 @@ def _stems(text: str) -> list[str]:
 
 @cache
 def _stem(word: str) -> str:
-    """Strip the suffix from a word. Return an empty string for a stop word or a single letter."""
     return "" if len(word) == 1 or word in _STOP_WORDS else _SUFFIX.sub("", word)

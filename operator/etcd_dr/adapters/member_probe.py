@@ -1,15 +1,9 @@
 """Probes of an etcd member's HTTP endpoints, clock and TLS certificate.
 
-Requests have a timeout and a response size limit, and failures are translated into etcd-dr errors. Certificates are
-never cached. A probe has these steps:
+Requests have a timeout and a response size limit. Cheap requests come first, and requests that need quorum come last.
 
-1. Connect and verify the server certificate. If verification fails, reconnect without it to fetch the certificate, so
-   that an expired certificate can be distinguished from an unknown CA.
-2. Request /livez, /metrics, /debug/vars, /version, /health and /readyz. Cheap requests come first, and requests that
-   need quorum come last.
-3. Estimate the clock offset from the fastest response.
-4. If the client URL does not serve HTTP (--listen-client-http-urls) and the member runs on this machine, find the HTTP
-   URLs in the settings of its process.
+Certificates are never cached. If verification fails, the probe reconnects without it to fetch the certificate, so that
+an expired certificate can be distinguished from an unknown CA.
 """
 
 from __future__ import annotations
@@ -70,10 +64,9 @@ T = TypeVar("T")
 
 
 class HttpConnection:
-    """A context manager for an HTTP connection whose requests share one deadline.
+    """An HTTP connection whose requests share one deadline.
 
-    The constructor connects, using TLS if `context` is set, and raises MemberTimeout, MemberUnreachable or TlsRefused
-    on failure. `peer_der` is the server's certificate, or None without TLS.
+    The constructor connects, and raises MemberTimeout, MemberUnreachable or TlsRefused on failure.
     """
 
     def __init__(
@@ -129,7 +122,6 @@ class HttpConnection:
             raise MemberTimeout(f"connection timed out after {seconds:.3g} s", subject=self._endpoint.url) from error
 
     def get(self, path: str, *, limit_bytes: int) -> MemberHttpResponse:
-        """Send a GET request. Raises MemberTimeout, MemberUnreachable, TlsRefused or EtcdError."""
         with self._translate_errors():
             self._update_socket_timeout()
             self._http.request("GET", path)
@@ -185,7 +177,6 @@ def translate_http_errors(url: str, *, seconds: float) -> Iterator[None]:
 
 
 def presented_certificate(connection: HttpConnection, role: CertificateRole, url: str) -> ProbeResult[Certificate]:
-    """Return the certificate that the server presented, or an empty result if the connection does not use TLS."""
     if connection.peer_der is None:
         return ProbeResult()
     from cryptography import x509  # noqa: PLC0415 - cryptography is slow to import
@@ -197,8 +188,6 @@ def presented_certificate(connection: HttpConnection, role: CertificateRole, url
 
 
 class SocketPortProbe:
-    """A `PortProbe` that checks TCP ports by connecting from this machine."""
-
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
 
@@ -228,7 +217,6 @@ class SocketPortProbe:
 
 
 def resolve_addresses(url: str) -> tuple[str, ...]:
-    """Return the distinct IP addresses of the URL's host, or an empty tuple if it cannot be resolved."""
     try:
         records = socket.getaddrinfo(urlsplit(url).hostname, None, type=socket.SOCK_STREAM)
     except (OSError, ValueError):  # an invalid host name can raise either

@@ -55,8 +55,6 @@ _METRIC_NAMES = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class MemberHttpResponse:
-    """The status, body and Date header of an HTTP response."""
-
     status: int
     body: bytes
     date: str | None
@@ -67,7 +65,6 @@ class MalformedResponse(Exception):
 
 
 def _parse_json_object(response: MemberHttpResponse, error_message: str, *, required_key: str = "") -> dict[str, Any]:
-    """Parse the response body as a JSON object. Raises MalformedResponse if it is invalid or lacks `required_key`."""
     try:
         document = json.loads(response.body)
     except (ValueError, RecursionError) as error:
@@ -78,13 +75,11 @@ def _parse_json_object(response: MemberHttpResponse, error_message: str, *, requ
 
 
 def read_health(response: MemberHttpResponse) -> HttpHealth:
-    """Parse a /health response. Raises MalformedResponse if it is invalid."""
     document = _parse_json_object(response, "/health did not return the expected JSON", required_key="health")
     return HttpHealth(str(document["health"]).lower() == "true", str(document.get("reason", ""))[:_MAX_TEXT_LENGTH])
 
 
 def read_command_line(response: MemberHttpResponse) -> tuple[str, ...]:
-    """Return etcd's command line from a /debug/vars response. Raises MalformedResponse if it is invalid."""
     arguments = _parse_json_object(
         response, "/debug/vars did not return the expected expvar JSON", required_key="cmdline"
     )["cmdline"]
@@ -94,7 +89,6 @@ def read_command_line(response: MemberHttpResponse) -> tuple[str, ...]:
 
 
 def read_versions(response: MemberHttpResponse) -> StoredVersions:
-    """Parse a /version response. Raises MalformedResponse if it is invalid."""
     document = _parse_json_object(response, "/version did not return the expected JSON")
 
     def version(key: str) -> str | None:
@@ -104,7 +98,6 @@ def read_versions(response: MemberHttpResponse) -> StoredVersions:
 
 
 def read_checks(response: MemberHttpResponse) -> HttpChecks:
-    """Parse a /livez or /readyz response."""
     lines = response.body.decode(errors="replace").splitlines()
     failed = tuple(line[3:].partition(" ")[0][:_MAX_TEXT_LENGTH] for line in lines if line.startswith("[-]"))
     return HttpChecks(is_passed=response.status == 200, failed=failed[:20])
@@ -126,7 +119,6 @@ def read_clock(response: MemberHttpResponse, *, ended_at: datetime, seconds: flo
 
 
 def read_metrics(response: MemberHttpResponse) -> MemberMetrics:
-    """Extract the metrics that the health rules use. Raises MalformedResponse if the response is invalid."""
     try:
         samples = list(_parse_samples(response.body.decode()))
         if not samples:
@@ -137,7 +129,6 @@ def read_metrics(response: MemberHttpResponse) -> MemberMetrics:
 
 
 def _build_metrics(samples: list[MetricSample]) -> MemberMetrics:
-    """Build the member's metrics from Prometheus samples. Raises ValueError if a label has an invalid member ID."""
     numbers: dict[str, Any] = {_NUMERIC_FIELDS[name]: value for name, _, value in samples if name in _NUMERIC_FIELDS}
     flags: dict[str, Any] = {_BOOLEAN_FIELDS[name]: value > 0 for name, _, value in samples if name in _BOOLEAN_FIELDS}
     return MemberMetrics(
@@ -193,7 +184,6 @@ def _histogram(samples: list[MetricSample], name: str, **required_labels: str) -
 
 
 def _member_ids_in_label(samples: list[MetricSample], name: str, label: str) -> list[tuple[int, str]]:
-    """Return the member IDs in a metric's label as (integer, text) pairs. Raises ValueError for an invalid ID."""
     texts = {labels[label] for sample, labels, _ in samples if sample == name and label in labels}
     if any(len(text) > 16 for text in texts):
         raise ValueError(f"label {label} is not a valid member ID")

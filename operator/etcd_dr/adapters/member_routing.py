@@ -34,7 +34,6 @@ def resolve_etcd_settings(section: EtcdSection) -> EtcdSection:
 
 
 def resolve_endpoint(section: EtcdSection, url: str) -> Endpoint:
-    """Parse a member URL and attach the tunnel or alias needed to reach it. Raises ConfigError if it is invalid."""
     members = statefulset_members(section)
     endpoint = parse_endpoint(url)
     if isinstance(section, TunneledEtcd):

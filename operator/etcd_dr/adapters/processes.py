@@ -14,17 +14,14 @@ from pathlib import Path, PurePath
 from etcd_dr.linux import pidfd_open, pidfd_send_signal
 
 CommandMatcher = Callable[[Sequence[str]], bool]
-"""A predicate that identifies a process by its command line."""
 _CMDLINE_READ_BYTES = 1 << 16
 
 
 def etcd_data_dir_matcher(data_dir: str | Path) -> CommandMatcher:
-    """Return a predicate that matches the command line of an etcd process with this data directory."""
     return etcd_flag_matcher(f"data-dir={data_dir}")
 
 
 def etcd_flag_matcher(setting: str) -> CommandMatcher:
-    """Return a predicate that matches the command line of an etcd process with a flag given as NAME=VALUE."""
     name, _, value = setting.partition("=")
     joined_forms = {f"--{setting}", f"-{setting}"}
 
@@ -41,7 +38,6 @@ def etcd_flag_matcher(setting: str) -> CommandMatcher:
 
 
 def command_line(pid: int) -> tuple[str, ...]:
-    """Return the arguments of a process, or an empty tuple if it has exited."""
     try:
         descriptor = os.open(f"/proc/{pid}/cmdline", os.O_RDONLY | os.O_CLOEXEC)
         raw = b""
@@ -66,7 +62,6 @@ def find_process(matches: CommandMatcher) -> ProcessHandle | None:
 
 
 def command_lines() -> Iterator[tuple[int, tuple[str, ...]]]:
-    """Yield the PID and arguments of every process except this one."""
     own_pid = str(os.getpid())
     for name in os.listdir("/proc"):  # noqa: PTH208 - names only
         if name.isdigit() and name != own_pid and (command := command_line(int(name))):
@@ -87,7 +82,6 @@ class ProcessHandle:
 
     @classmethod
     def open(cls, pid: int, matches: CommandMatcher) -> ProcessHandle | None:
-        """Return a handle to the process, or None if it has exited or its command line no longer matches."""
         try:
             handle = pidfd_open(pid)
         except OSError:
@@ -103,13 +97,11 @@ class ProcessHandle:
         return not self.wait(0)
 
     def send_signal(self, number: signal.Signals) -> None:
-        """Send a signal, unless the process has exited."""
         if self._pidfd >= 0:
             with contextlib.suppress(ProcessLookupError):
                 pidfd_send_signal(self._pidfd, number)
 
     def wait(self, seconds: float) -> bool:
-        """Wait up to `seconds` for the process to exit, and return whether it did."""
         if self._pidfd < 0:
             return True
         poller = select.poll()
@@ -117,10 +109,7 @@ class ProcessHandle:
         return bool(poller.poll(max(0, int(seconds * 1000))))
 
     def terminate(self, *, until: float, check: Callable[[], object] = lambda: None) -> bool:
-        """Send SIGTERM, escalate to SIGKILL shortly before `until`, and return whether the process exited.
-
-        `until` is a `time.monotonic()` value. `check` is called periodically and may raise to stop waiting.
-        """
+        """Send SIGTERM, then SIGKILL shortly before the monotonic time `until`. Return whether the process exited."""
         self.send_signal(signal.SIGCONT)  # a suspended process cannot handle SIGTERM
         self.send_signal(signal.SIGTERM)
         kill_margin_seconds = min(2.0, max(0.0, until - time.monotonic()) / 2)

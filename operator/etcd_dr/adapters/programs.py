@@ -78,10 +78,8 @@ def run_program(
 ) -> ProgramResult:
     """Run a program to completion, with an optional `deadline` in seconds.
 
-    On timeout, cancellation or any other error, the program's process group is killed and the program is reaped. If
-    `merge_stderr` is set, the output includes all of stderr.
-
-    Raises ProgramTimeout, Cancelled or ToolMissing, and propagates exceptions from `feed` and `write`.
+    On any error, the process group is killed and the program is reaped. Raises ProgramTimeout, Cancelled or
+    ToolMissing, and propagates exceptions from `feed` and `write`.
     """
     raise_if_cancelled(cancellation)
     # Use a file, because a background process (such as an SSH control master) could keep a pipe open indefinitely.
@@ -209,14 +207,11 @@ def run_interactive(
 ) -> tuple[int, str]:
     """Run a program that may prompt the user, and return its exit status and the tail of its stderr.
 
-    The program stays in this process's session, so that it exits with the session and can prompt on the terminal for a
-    passphrase, PIN or touch. Stderr output for which `should_display` returns True is forwarded to the terminal.
+    The program stays in this process's session, so that it exits with the session and can use the terminal. The calling
+    thread handles both input and output, because snapshot readers and writers must each stay on one thread. Memory use
+    is bounded by the pipe buffers.
 
-    `stdin` is a file descriptor or an iterator of chunks. The calling thread handles both input and output, because
-    snapshot readers and writers must each stay on one thread. Memory use is bounded by the pipe buffers.
-
-    Raises ProgramTimeout if the program is idle for too long, and InputNotConsumed if it succeeds without reading all
-    input. Exceptions from `stdin` and `write` propagate.
+    Raises ProgramTimeout or InputNotConsumed. Exceptions from `stdin` and `write` propagate.
     """
     stderr_tail = bytearray()
     input_consumed = threading.Event()
@@ -257,7 +252,6 @@ def run_interactive(
 
 
 def _pump_streams(selector: selectors.DefaultSelector, idle_timeout_seconds: float) -> None:
-    """Transfer one chunk at a time on each ready stream until all streams are closed."""
     while selector.get_map():
         ready = selector.select(idle_timeout_seconds)
         if not ready:
@@ -290,7 +284,6 @@ def _pump_input(stdin: IO[bytes], chunks: Iterator[bytes], input_consumed: threa
 
 
 def write_to_terminal(text: str) -> None:
-    """Write text to stderr if stderr is a terminal."""
     if sys.stderr is not None and sys.stderr.isatty():
         with contextlib.suppress(OSError):
             sys.stderr.write(text)
@@ -315,10 +308,7 @@ def start_child(
 def start_detached(
     command: Sequence[str], log: Path, environ: Mapping[str, str] | None = None
 ) -> subprocess.Popen[bytes]:
-    """Start a program in a new session, so that it can outlive this process, and append its output to `log`.
-
-    `environ` replaces the entire environment. Raises OSError if the program cannot be started.
-    """
+    """Start a program that can outlive this process. `environ` replaces the entire environment."""
     with log.open("ab") as output:
         return subprocess.Popen(
             command,
@@ -331,7 +321,6 @@ def start_detached(
 
 
 def log_tail(log: Path, *, lines: int = 20) -> str:
-    """Return the last lines of a log file, or an empty string if it cannot be read."""
     try:
         with log.open("rb") as file:
             file.seek(max(0, file.seek(0, os.SEEK_END) - _LOG_TAIL_BYTES))
@@ -341,11 +330,10 @@ def log_tail(log: Path, *, lines: int = 20) -> str:
 
 
 def free_ports(count: int, *, environ: Mapping[str, str] | None = None) -> list[int]:
-    """Return `count` distinct ports that are currently free on 127.0.0.1.
+    """Return distinct free ports on 127.0.0.1, within `ETCD_DR_TEST_PORTS` if it is set.
 
-    Ports from earlier calls are reused only as a last resort, so that a stopped server can restart on its old ports.
-    Another process may take a port before it is used, so callers should be prepared to retry. Parallel test processes
-    can set `ETCD_DR_TEST_PORTS` to separate ranges, such as `10240-15871`.
+    Ports from earlier calls are avoided, so that a stopped server can restart on its old ports. Another process may
+    take a port first, so callers should retry.
     """
     if environ is None:
         environ = os.environ

@@ -9,13 +9,10 @@ from urllib.request import getproxies, proxy_bypass
 
 
 def proxy_for(url: str) -> str | None:
-    """Return the proxy URL that HTTPS_PROXY or HTTP_PROXY sets for `url`, or None for a direct connection.
+    """Return the proxy for `url`, or None for a direct connection. Raises ValueError if `url` is invalid.
 
-    Python matches NO_PROXY only by hostname and suffix. Kubernetes nodes also use networks (10.0.0.0/8) and wildcards
-    (*.example.com), which this function supports, as curl and Go do. Entries are matched against the full hostname,
-    including any bucket name. Hostnames are not resolved to match them against networks.
-
-    Raises ValueError if `url` is invalid.
+    Unlike Python's own matching, this supports networks and wildcards in NO_PROXY, because Kubernetes nodes use them.
+    Hostnames are never resolved.
     """
     parts = urlsplit(url)
     proxies = getproxies()
@@ -31,11 +28,7 @@ def proxy_for(url: str) -> str | None:
 
 
 def matches_no_proxy(host: str, port: int | None, *, entry: str) -> bool:
-    """Return whether a host matches a NO_PROXY entry.
-
-    `host` must be lowercase and have no brackets. The entry is an IP address, a network or a hostname with wildcards,
-    and it may include a port.
-    """
+    """Return whether a NO_PROXY entry matches `host`, which must be lowercase and have no brackets."""
     try:
         return ip_address(host) in ip_network(entry.strip("[]"), strict=False)
     except ValueError:  # the host or the entry is a hostname, or the entry has a port

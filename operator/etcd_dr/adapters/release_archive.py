@@ -51,13 +51,8 @@ def local_architecture() -> str:
 
 
 class ReleaseArchiveFile:
-    """A `PackedProgram` backed by a release archive file."""
-
     def __init__(self, file: Path) -> None:
-        """Scan the archive, so that a bad file is rejected before the kit is written.
-
-        Raises UsageError if the file name is invalid, and FileUnreadable if the archive is damaged or incomplete.
-        """
+        """Scan the archive, so that a bad file is rejected before the kit is written."""
         name_match = _ARCHIVE_NAME.fullmatch(file.name)
         if name_match is None:
             raise UsageError(
@@ -88,8 +83,6 @@ class ReleaseArchiveFile:
 
 
 class ExtractedRelease:
-    """A `PackedProgram` backed by the directory of an extracted release."""
-
     def __init__(self, root: Path) -> None:
         self._root = root
         files = [path for path in root.rglob("*") if path.is_file() and not path.is_symlink()]
@@ -104,11 +97,7 @@ class ExtractedRelease:
 
 
 def find_release(archive_file: Path | None) -> ReleaseArchiveFile | ExtractedRelease | None:
-    """Return the release to include in a kit: `archive_file` if given, or else the running installation.
-
-    Returns None if no file is given and etcd-dr was not installed from a release archive. Raises UsageError or
-    FileUnreadable if the file is invalid.
-    """
+    """Return the release in `archive_file`, or else the running installation if it came from a release archive."""
     if archive_file is not None:
         return ReleaseArchiveFile(archive_file)
     root = Path(sys.prefix).parent
@@ -117,7 +106,6 @@ def find_release(archive_file: Path | None) -> ReleaseArchiveFile | ExtractedRel
 
 @contextmanager
 def extract_and_start(file: Path, archive: KitArchive, *, scratch: ScratchDirectories) -> Iterator[StartedProgram]:
-    """Extract a kit's release to a temporary directory, check that it runs, and yield its version and restore tool."""
     name_match = _ARCHIVE_NAME.fullmatch(file.name)
     if name_match is not None and name_match["architecture"] != local_architecture():
         raise ToolFailed(
@@ -137,7 +125,6 @@ def extract_and_start(file: Path, archive: KitArchive, *, scratch: ScratchDirect
 
 
 def _reported_version(root: Path, file: Path, directory: Path) -> str:
-    """Run the extracted etcd-dr with a minimal environment and return its version."""
     try:
         result = subprocess.run(
             [root / _COMMAND, "version", "-o", "json"],
@@ -161,7 +148,6 @@ def _reported_version(root: Path, file: Path, directory: Path) -> str:
 
 @contextmanager
 def _open_archive(file: Path) -> Iterator[tarfile.TarFile]:
-    """Open a zstd or gzip tar archive for streaming. Raises FileUnreadable if it is damaged."""
     try:
         with file.open("rb") as raw:
             is_zstd = raw.read(4) == _ZSTD_MAGIC

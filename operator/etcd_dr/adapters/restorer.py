@@ -64,11 +64,10 @@ _DAMAGED_FILE_PHRASES = (
 
 
 class EtcdutlRestorer:
-    """Creates data directories from snapshots with etcdutl, or with etcdctl for etcd versions before 3.5.
+    """Creates data directories from snapshots with etcdutl, or with etcdctl before 3.5.
 
-    The tool writes to a temporary sibling directory that is renamed on success, because a partial data directory would
-    make the next attempt fail with "data-dir not empty". Leftovers from a killed process are removed by the next
-    restore to the same destination. Restores to different destinations may run concurrently.
+    The tool writes to a temporary directory that is renamed on success, because a partial data directory would block
+    the next attempt. Restores to different destinations may run concurrently.
     """
 
     def __init__(self, programs: EtcdPrograms) -> None:
@@ -162,10 +161,7 @@ def _restore_with_shared_database(
 
 
 def _claim_early_copy(copies: Sequence[Path], destination: Path) -> bool:
-    """Move the first available copy to `destination`, and return whether one was available.
-
-    Concurrent restores of other members compete for the same copies.
-    """
+    """Move the first available copy to `destination`. Concurrent restores compete for the same copies."""
     for copy in copies:
         with contextlib.suppress(OSError):
             copy.rename(destination)
@@ -236,7 +232,6 @@ def _run_restore_tool(
 
 
 def restore_command(tool: EtcdProgram, request: MemberRestoreRequest, *, data_dir: Path) -> list[str]:
-    """Build the `snapshot restore` command line. Raises UsageError if member names or peer URLs are invalid."""
     members = [(name, url) for name, urls in request.initial_cluster.items() for url in urls]
     names = (request.name, *request.initial_cluster)
     urls = (*request.peer_urls, *(url for _, url in members))
@@ -274,11 +269,7 @@ def restore_command(tool: EtcdProgram, request: MemberRestoreRequest, *, data_di
 def restore_error(
     result: ProgramResult, *, request: MemberRestoreRequest, tool: EtcdProgram, directory: str
 ) -> EtcdDrError:
-    """Return the error for a failed restore into `directory`.
-
-    The tools exit with status 1 for every error and 2 for a panic, so the cause is inferred from their output. An
-    unrecognized failure becomes ToolFailed, with the tail of the output.
-    """
+    """Infer the error from the tool's output, because it exits with status 1 for every error and 2 for a panic."""
     output = result.output.decode(errors="replace")
     lowercase_output = output.lower()
     tail = output[-_TAIL_CHARACTERS:]
@@ -316,7 +307,6 @@ def restore_error(
 
 
 def _describe_damage(lowercase_output: str, status: int) -> str:
-    """Describe the snapshot damage that the tool's output indicates, or return an empty string if there is none."""
     if "snapshot missing hash" in lowercase_output:  # v3_snapshot.go, copyAndVerifyDB
         return (
             "snapshot missing hash (no SHA-256 checksum: the file may have been truncated or copied from a data "

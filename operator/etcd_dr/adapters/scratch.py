@@ -118,8 +118,6 @@ class _SharedScratchArea:
 
 
 class LocalScratchDirectories(_SharedScratchArea):
-    """Provides temporary directories on the local disk. Implements `ScratchDirectories`."""
-
     kind = "room"  # must not change, so that directories left by earlier releases are still cleaned up
 
     @contextmanager
@@ -148,8 +146,6 @@ class LocalScratchDirectories(_SharedScratchArea):
 
 
 class DirectoryScratch(_SharedScratchArea):
-    """Provides temporary files in a directory. Implements `ScratchSpace`."""
-
     kind = "scratch"
 
     @contextmanager
@@ -167,9 +163,9 @@ class DirectoryScratch(_SharedScratchArea):
 
 
 class MemoryScratch:
-    """Provides anonymous in-memory temporary files. Implements `ScratchSpace`.
+    """A `ScratchSpace` of anonymous in-memory files.
 
-    The files disappear when the process exits. They count toward its memory use, so each is limited to `limit_bytes`.
+    They count toward memory use, so each is limited to `limit_bytes`.
     """
 
     def __init__(self, *, limit_bytes: int) -> None:
@@ -199,8 +195,6 @@ class MemoryScratch:
 
 
 class LocalScratchFile:
-    """An open temporary file. Implements `ScratchFile`."""
-
     def __init__(self, descriptor: int, path: Path, location: Path, *, disk_full_hint: str) -> None:
         self._descriptor = descriptor
         self.path = path

@@ -125,9 +125,9 @@ class SshSignatures:
 
     @cached_property
     def _local_names(self) -> dict[str, str]:
-        """A mapping from the local public key to its signer name, or an empty mapping if the key is unavailable.
+        """The signer name by local public key.
 
-        Errors and warnings about the key are suppressed, because they are irrelevant to read-only commands.
+        Key errors are suppressed, because they are irrelevant to read-only commands.
         """
         with suppress(EtcdDrError):
             if (signer := load_local_signer(self._section, NoEvents())) is not None:
@@ -157,10 +157,6 @@ class SshSignatures:
 
 
 def load_local_signer(section: TrustSection, events: EventSink) -> Signer | None:
-    """Return the signer for the local signing key, or None if no key is configured.
-
-    Raises FileUnreadable if the key cannot be loaded.
-    """
     if section.signing_key is None:
         return None
     from etcd_dr.adapters.signing_key import read_signing_key  # noqa: PLC0415 - loads more of cryptography
@@ -169,7 +165,6 @@ def load_local_signer(section: TrustSection, events: EventSink) -> Signer | None
 
 
 def signer_for_key(public_key: str, path: Path) -> Signer:
-    """Return the signer for a public key, taking its name from the key comment in `path` or `path.pub`."""
     for candidate in (path, path.with_name(f"{path.name}.pub")):
         try:
             signer = Signer.parse(as_utf8(candidate.read_bytes()).decode().strip())
@@ -181,11 +176,7 @@ def signer_for_key(public_key: str, path: Path) -> Signer:
 
 
 def trusted_signers(section: TrustSection | None, events: EventSink) -> tuple[Signer, ...]:
-    """Return the distinct trusted signers, or an empty tuple if signatures are not required.
-
-    The result includes the local signing key if it is readable. Raises FileUnreadable or ConfigError if a signers file
-    is unusable.
-    """
+    """Return the trusted signers, including the local key, or an empty tuple if signatures are not required."""
     if section is None or not section.has_signers:
         return ()
     local = None
@@ -196,7 +187,6 @@ def trusted_signers(section: TrustSection | None, events: EventSink) -> tuple[Si
 
 
 def load_configured_signers(section: TrustSection) -> Iterator[Signer]:
-    """Yield the explicitly configured signers. Raises FileUnreadable or ConfigError if a signers file is unusable."""
     yield from map(Signer.parse, section.signers)  # already validated by `TrustSection`
     for path in section.signers_files:
         yield from _read_signers_file(path)

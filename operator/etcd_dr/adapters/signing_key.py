@@ -116,7 +116,6 @@ class SshKeygen:
         raise _ssh_keygen_error(status, stderr, subject=subject)
 
     def decrypt_key(self, key: bytes, *, subject: str) -> bytes:
-        """Prompt for the passphrase on the terminal, and return the decrypted private key."""
         write_to_terminal(
             f"The signing key {subject} is protected by a passphrase. Enter it when ssh-keygen prompts for the old "
             "passphrase.\n"
@@ -137,7 +136,6 @@ class SshKeygen:
     def _run(
         self, arguments: Sequence[str], *, stdin: int, shared: tuple[int, ...], subject: str
     ) -> tuple[int, bytes, str]:
-        """Run ssh-keygen and return its exit status, standard output and standard error."""
         program = shutil.which("ssh-keygen")
         if program is None:
             raise ToolMissing(
@@ -173,7 +171,6 @@ class SshKeygen:
 
 @contextmanager
 def _open_terminal() -> Iterator[int]:
-    """Yield a file descriptor for the controlling terminal, or for /dev/null if there is no terminal."""
     try:
         descriptor = os.open("/dev/tty", os.O_RDWR | os.O_CLOEXEC)
     except OSError:
@@ -228,8 +225,6 @@ class SigningKey(Protocol):
 
 
 class Ed25519SigningKey:
-    """An Ed25519 key without a passphrase."""
-
     def __init__(self, key: Ed25519PrivateKey) -> None:
         self._key = key
         self.public_key = _public_key_text(key)
@@ -259,7 +254,6 @@ class SshKeygenSigningKey:
         return signature
 
     def try_sign(self, message: bytes, *, namespace: str) -> bytes | None:
-        """Sign like `sign`, but return None if the private key is unavailable."""
         with self._lock:
             blob = self._program.sign(self._text, message, namespace=namespace, subject=self._subject)
         if blob is None:
@@ -322,7 +316,6 @@ def read_signing_key(path: Path, *, events: EventSink, program: SshKeygen | None
 
 
 def parse_signing_key(text: bytes, *, subject: str, program: SshKeygen | None = None) -> SigningKey:
-    """Parse the content of a key file. Raises FileUnreadable if it is not a supported signing key."""
     text = as_utf8(text).replace(b"\r\n", b"\n")
     program = program or SshKeygen()
     if _PRIVATE_KEY_PEM.search(text):
@@ -340,10 +333,7 @@ def parse_signing_key(text: bytes, *, subject: str, program: SshKeygen | None = 
 
 
 def _warn_if_readable_by_others(path: Path, events: EventSink) -> None:
-    """Log a warning if other users can access the key file.
-
-    Like ssh, this checks only files that the current user owns. Kubernetes Secret mounts are owned by root.
-    """
+    """Like ssh, check only files that the current user owns. Kubernetes Secret mounts are owned by root."""
     file_stat = path.stat()
     if file_stat.st_uid == os.geteuid() and file_stat.st_mode & 0o077:
         mode = f"{stat.S_IMODE(file_stat.st_mode):04o}"

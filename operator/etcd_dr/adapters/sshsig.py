@@ -1,7 +1,6 @@
-"""Create and verify signatures in OpenSSH's SSHSIG format (PROTOCOL.sshsig).
+"""Create and verify signatures in OpenSSH's SSHSIG format (PROTOCOL.sshsig, and PROTOCOL.u2f for hardware keys).
 
-Users can verify these signatures with `ssh-keygen -Y verify`. A signature covers the message digest and a namespace. A
-hardware key signs a hash of that data, together with a user presence flag and a counter (PROTOCOL.u2f).
+Users can verify these signatures with `ssh-keygen -Y verify`.
 """
 
 from __future__ import annotations
@@ -34,7 +33,6 @@ class SshSignature:
 
     @classmethod
     def parse(cls, blob: bytes) -> SshSignature:
-        """Parse a binary SSHSIG signature. Raises ValueError if it is malformed or unsupported."""
         if blob[:10] != _MAGIC + _VERSION.to_bytes(4, "big"):
             raise ValueError("not a version 1 SSH signature")
         key, rest = _read_string(blob[10:])
@@ -48,11 +46,9 @@ class SshSignature:
 
     @property
     def key_text(self) -> str:
-        """The public key in `.pub` file format, without a comment. Raises ValueError if the key is malformed."""
         return format_public_key(self.key)
 
     def is_valid_for(self, message: bytes, *, namespace: str) -> bool:
-        """Return whether the embedded public key signed `message` in `namespace`."""
         if self.namespace != namespace.encode():
             return False
         try:
@@ -63,7 +59,6 @@ class SshSignature:
 
 
 def sign(message: bytes, key: Ed25519PrivateKey, *, namespace: str) -> bytes:
-    """Sign `message` and return the binary SSHSIG signature."""
     public_key = _encode_string(b"ssh-ed25519") + _encode_string(key.public_key().public_bytes_raw())
     signature = _encode_string(b"ssh-ed25519") + _encode_string(
         key.sign(_build_signed_data(message, namespace.encode(), b"sha512"))
@@ -73,13 +68,11 @@ def sign(message: bytes, key: Ed25519PrivateKey, *, namespace: str) -> bytes:
 
 
 def to_armor(blob: bytes) -> str:
-    """Encode a binary signature in the ASCII-armored format that `ssh-keygen -Y sign` writes."""
     lines = textwrap.fill(base64.b64encode(blob).decode(), 70)
     return f"-----BEGIN SSH SIGNATURE-----\n{lines}\n-----END SSH SIGNATURE-----\n"
 
 
 def from_armor(text: bytes) -> bytes:
-    """Decode an ASCII-armored signature. Raises ValueError if `text` does not contain one."""
     match = _ARMOR.search(text)
     if match is None:
         raise ValueError("not an SSH signature")
@@ -87,15 +80,11 @@ def from_armor(text: bytes) -> bytes:
 
 
 def format_public_key(blob: bytes) -> str:
-    """Convert a public key from SSH wire format to `.pub` file format. Raises ValueError if it is malformed."""
     return f"{_read_string(blob)[0].decode('ascii')} {base64.b64encode(blob).decode()}"
 
 
 def parse_private_key_header(body: bytes) -> tuple[bytes, bytes]:
-    """Return the cipher name and public key from an OpenSSH private key.
-
-    Both fields are stored unencrypted (PROTOCOL.key). Raises ValueError if the key is malformed.
-    """
+    """Return the cipher name and public key, which OpenSSH stores unencrypted (PROTOCOL.key). Raises ValueError."""
     if not body.startswith(_PRIVATE_MAGIC):
         raise ValueError("not an OpenSSH private key")
     cipher, rest = _read_string(body[len(_PRIVATE_MAGIC) :])
@@ -109,10 +98,7 @@ def _build_signed_data(message: bytes, namespace: bytes, digest: bytes) -> bytes
 
 
 def _verify(key: bytes, signature: bytes, signed_data: bytes) -> None:
-    """Verify a signature in SSH wire format.
-
-    Raises InvalidSignature if it does not match, and ValueError if the key or signature is malformed or unsupported.
-    """
+    """Raise InvalidSignature for a mismatch, or ValueError for a malformed or unsupported key or signature."""
     key_type, key = _read_string(key)
     signature_type, rest = _read_string(signature)
     if signature_type != key_type:
@@ -155,7 +141,6 @@ def _encode_string(value: bytes) -> bytes:
 
 
 def _read_string(data: bytes) -> tuple[bytes, bytes]:
-    """Read a length-prefixed SSH string, and return it together with the remaining data."""
     end = 4 + int.from_bytes(data[:4], "big")
     if len(data) < max(4, end):
         raise ValueError("the data is truncated")

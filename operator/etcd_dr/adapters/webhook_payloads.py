@@ -39,11 +39,10 @@ def generic_body(notification: Notification) -> dict[str, Any]:
 
 
 def slack_body(notification: Notification) -> dict[str, Any]:
-    """Return the payload for Slack incoming webhooks and compatible services, such as Mattermost and Rocket.Chat.
+    """Return the payload for Slack and compatible services.
 
-    `&`, `<` and `>` are escaped, so that a member or bucket name cannot become a link or a mention. The receiving
-    service is unknown, so the text must fit the lowest limit. Discord rejects more than 2,000 code points (webhook
-    resource, `content`), while Slack truncates at 40,000.
+    Text is escaped, so that a member or bucket name cannot become a link or a mention. The service is unknown, so the
+    text must fit the lowest limit, Discord's 2,000 code points (webhook resource, `content`).
     """
     text = f"*{_escape_for_slack(notification.title, max_length=_SLACK_TITLE_CHARACTERS)}*"
     for index, item in enumerate(notification.items):
@@ -91,7 +90,6 @@ def _slack_hint(text: str) -> str:
 
 
 def _escape_for_slack(text: str, *, max_length: int = _SLACK_TEXT_CHARACTERS) -> str:
-    """Collapse text to one line, escape it for Slack, and truncate it at a word boundary if it is too long."""
     escaped = [_ENTITIES.get(character, character) for character in " ".join(text.split())]
     if sum(map(len, escaped)) <= max_length:
         return "".join(escaped)

@@ -77,10 +77,6 @@ class Webhook:
     def _post(
         self, pool: Any, url: str, headers: Mapping[str, str], body: Mapping[str, Any], *, secrets: Sequence[str]
     ) -> None:
-        """POST one payload, retrying transient failures.
-
-        Raises NotificationRefused if the receiver rejects it, and NotificationFailed if all attempts fail.
-        """
         retry = Retry(
             total=self._section.attempts - 1,
             backoff_factor=1,
@@ -114,7 +110,6 @@ class Webhook:
             self._pause(_retry_delay_seconds(retry, response))
 
     def _create_pool(self, url: str) -> Any:
-        """Create a connection pool for one notification, honoring the proxy environment variables."""
         options: dict[str, Any] = {
             "timeout": urllib3.Timeout(total=self._section.timeout.total_seconds()),
             "ca_certs": self._ca_file(),

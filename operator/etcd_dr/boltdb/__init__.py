@@ -60,17 +60,14 @@ def examine(
 ) -> Examination:
     """Check every reachable page and record of a database, and return its status and findings.
 
-    Damage is reported as findings. Raises FileUnreadable if the file cannot be read. Exceptions from `stop` propagate.
+    Raises FileUnreadable if the file cannot be read.
 
-    - `with_hash_kv` computes HashKV at the file's current revision and compact revision.
-    - `with_usage` counts keys and bytes by prefix, in this process only. None enables it for small files.
-    - `before_bump` computes the hash that `examination.bumped_hash_kv` takes as input.
+    - `with_usage` and `check_trailer` accept None, which enables them only for small files.
+    - `before_bump` computes the input for `examination.bumped_hash_kv`.
     - `values_behind` skips the validation of values up to this revision, because they were checked earlier.
     - `status_hash` computes etcdutl's status hash, which requires reading every byte. If False, the hash is 0.
-    - `check_trailer` verifies the trailing SHA-256 checksum. None enables it for small files.
     - `workers` is the number of processes, including this one. None selects it by file size.
-    - `scratch` is the directory for temporary files, or None for the system default. If it is full, the check is
-      slower.
+    - `scratch` is the directory for temporary files. If it is full, the check is slower.
     """
     with worker_pool() as pool, open_source(source) as source_bytes:
         if check_trailer is None:
@@ -116,12 +113,11 @@ def hash_kv(
 ) -> HashKv:
     """Compute the HashKV that a member would return at `revision` after a compaction at `compact_revision`.
 
-    Both revisions default to the file's values. Any compact revision between the file's and `revision` is supported. To
-    tolerate a concurrent compaction, query the member first and pass the compact revision from its response. See
-    `examine` for the other arguments.
+    Both revisions default to the file's values. To tolerate a concurrent compaction, query the member first and pass
+    the compact revision from its response.
 
-    Raises SnapshotDamaged, FileUnreadable or RevisionUnavailable. The `reason` in the context of RevisionUnavailable is
-    `compacted`, `future` or `inconclusive`.
+    Raises SnapshotDamaged, FileUnreadable or RevisionUnavailable (with the reason `compacted`, `future` or
+    `inconclusive`).
     """
     with worker_pool() as pool, open_source(source) as source_bytes:
         pool.prepare(source_bytes, processes=workers, scratch=scratch)
@@ -131,10 +127,7 @@ def hash_kv(
 
 
 def iter_records(source: Source, bucket: bytes) -> Iterator[tuple[bytes, bytes]]:
-    """Yield the keys and values of a top-level bucket in order. A missing bucket is treated as empty.
-
-    Raises SnapshotDamaged at the first damaged page, and FileUnreadable if the file cannot be read.
-    """
+    """Yield the keys and values of a top-level bucket in order. A missing bucket is treated as empty."""
     return ((key, value) for key, value, _ in placed_records(source, bucket))
 
 
@@ -163,8 +156,7 @@ def records_with(
 ) -> Iterator[tuple[bytes, memoryview]]:
     """Yield (key, encoded record) for each live key that contains one of `words` near its start.
 
-    Each record is valid until the next iteration. Raises SnapshotDamaged or FileUnreadable. See `examine` for `scratch`
-    and `stop`.
+    Each record is valid until the next iteration.
     """
     with open_source(source) as source_bytes:
         from etcd_dr.boltdb.queries import find_records
@@ -177,8 +169,8 @@ def living_records(
 ) -> Iterator[tuple[bytes, memoryview]]:
     """Yield (key, encoded record) for each live key, newest first.
 
-    Compared with `FileVersions.live`, this takes longer to yield the first record, but uses bounded memory. Each record
-    is valid until the next iteration. Raises SnapshotDamaged or FileUnreadable. See `examine` for `scratch` and `stop`.
+    This starts more slowly than `FileVersions.live`, but uses bounded memory. Each record is valid until the next
+    iteration.
     """
     with worker_pool() as pool, open_source(source) as source_bytes:
         pool.prepare(source_bytes, processes=1, scratch=scratch)
@@ -194,10 +186,9 @@ def padded_end(path: Path) -> int | None:
 
 
 def newest_records(source: Source) -> Iterator[tuple[bytes, bytes]]:
-    """Yield (revision key, mvccpb.KeyValue) for each record of the `key` bucket, newest first.
+    """Yield (revision key, mvccpb.KeyValue) for each record, newest first, reading pages on demand.
 
-    Pages are read on demand, so the first few thousand records take milliseconds regardless of the file size. The file
-    must have passed `examine`. Raises SnapshotDamaged or FileUnreadable.
+    The file must have passed `examine`.
     """
     with _open_reader(source) as read_at:
         for key, record in records_backwards(read_at):

@@ -45,8 +45,6 @@ KEY_BUCKET = b"key"
 
 @dataclass(frozen=True, slots=True)
 class Bucket:
-    """The name and location of a bucket."""
-
     name: bytes
     where: str
     root: int
@@ -71,7 +69,6 @@ class BucketEntry:
 
 
 def _read_root_buckets(pages: Pages, root: int) -> list[Bucket]:
-    """Return the top-level buckets, sorted by name."""
     leaves = walk(pages, root, order=ByteKeys, where=_ROOT_BUCKET)
     buckets = []
     for entry in _iter_leaf_entries(pages, leaves, where=_ROOT_BUCKET):
@@ -85,7 +82,6 @@ def _read_root_buckets(pages: Pages, root: int) -> list[Bucket]:
 
 
 def read_leaves(pages: Pages, bucket: Bucket, *, order: type[K]) -> Leaves[K]:
-    """Return the leaves of a regular or inline bucket."""
     if bucket.root != 0:
         return walk(pages, bucket.root, order=order, where=bucket.where)
     offset = bucket.offset + BUCKET_HEADER.size
@@ -103,7 +99,6 @@ def read_leaves(pages: Pages, bucket: Bucket, *, order: type[K]) -> Leaves[K]:
 
 
 def _iter_leaf_entries(pages: Pages, leaves: Leaves[ByteKeys], *, where: str) -> Iterator[BucketEntry]:
-    """Yield the entries in the leaves, and report keys that are out of order. `where` identifies the bucket."""
     assert leaves.spans is not None  # noqa: S101 - small buckets are always traversed completely
     last_key = b""
     for batch_start in range(0, len(leaves), _LEAF_BATCH_SIZE):
@@ -136,12 +131,10 @@ def _iter_leaf_entries(pages: Pages, leaves: Leaves[ByteKeys], *, where: str) ->
 
 
 def iter_entries(pages: Pages, bucket: Bucket) -> Iterator[BucketEntry]:
-    """Yield the entries of a small bucket, and report keys that are out of order."""
     return _iter_leaf_entries(pages, read_leaves(pages, bucket, order=ByteKeys), where=bucket.where)
 
 
 def check_nested(pages: Pages, bucket: Bucket) -> None:
-    """Check a nested bucket and its descendants."""
     pending = [(bucket, 1)]
     while pending:
         nested, depth = pending.pop()
@@ -267,7 +260,6 @@ class Database:
     buckets: tuple[Bucket, ...]
 
     def bucket(self, name: bytes) -> Bucket | None:
-        """Return the top-level bucket with this name, or None if it does not exist."""
         return next((bucket for bucket in self.buckets if bucket.name == name), None)
 
 

@@ -32,8 +32,6 @@ class _InvalidMetadata(ValueError):
 
 @dataclass(slots=True)
 class DatabaseMetadata:
-    """The metadata of a database, accumulated through `add_record`."""
-
     findings: Findings
     members: list[Member] = field(default_factory=list)
     removed_member_ids: list[int] = field(default_factory=list)
@@ -51,7 +49,6 @@ class DatabaseMetadata:
 
     @property
     def status_fields(self) -> dict[str, Any]:
-        """The metadata as keyword arguments for `DatabaseStatus`, which uses the same field names."""
         values = {
             attribute.name: getattr(self, attribute.name) for attribute in fields(self) if attribute.name != "findings"
         }
@@ -59,12 +56,10 @@ class DatabaseMetadata:
 
     @property
     def compact_revision(self) -> int:
-        """The later of the scheduled and finished compact revisions, or -1 if there has been no compaction."""
         known = (self.scheduled_compact_revision, self.finished_compact_revision)
         return max((revision for revision in known if revision is not None), default=NEVER_COMPACTED)
 
     def add_record(self, bucket: bytes, key: bytes, value: memoryview) -> None:
-        """Parse one record, and report a finding if it is malformed."""
         try:
             if bucket in _READERS:
                 _READERS[bucket](self, key, bytes(value[: _MAX_JSON_BYTES + 1]))
@@ -78,7 +73,6 @@ class DatabaseMetadata:
 
 
 def _read_member(key: bytes, value: bytes) -> Member:
-    """Parse a record of the `members` bucket. Raises ValueError if it is invalid."""
     member_id = _parse_member_id(key)
     document = _parse_json_object(value)
     if document.get("id") != member_id:
@@ -93,7 +87,6 @@ def _read_member(key: bytes, value: bytes) -> Member:
 
 
 def _read_raft_members(value: bytes) -> RaftMembers:
-    """Parse the `confState` record of the `meta` bucket. Raises ValueError if it is invalid."""
     document = _parse_json_object(value)
     return RaftMembers(_parse_member_ids(document.get("voters")), _parse_member_ids(document.get("learners")))
 
@@ -144,7 +137,6 @@ def _require_string(value: object) -> str:
 
 
 def _parse_member_ids(value: object) -> frozenset[int]:
-    """Return the integers in a JSON list, or an empty set if the value is not a list."""
     return frozenset(item for item in value if isinstance(item, int)) if isinstance(value, list) else frozenset()
 
 
@@ -169,7 +161,6 @@ def _parse_revision(value: bytes) -> int:
 
 
 def _read_version(value: bytes) -> str:
-    """Parse a version such as `3.5.0`. Raises ValueError if it is invalid."""
     text = value.decode("ascii", errors="replace")
     if not _VERSION.fullmatch(text):
         raise _InvalidMetadata(f"invalid version {format_bytes(value)}")
@@ -177,10 +168,7 @@ def _read_version(value: bytes) -> str:
 
 
 def parse_downgrade_target(value: bytes) -> str | None:
-    """Return the target version in a `cluster/downgrade` record, or None if no downgrade is in progress.
-
-    Raises ValueError if the record is invalid.
-    """
+    """Return the target version, or None if no downgrade is in progress. Raises ValueError."""
     document = _parse_json_object(value)
     if document.get("enabled") is not True:
         return None
@@ -201,7 +189,6 @@ _READERS: dict[bytes, Callable[[DatabaseMetadata, bytes, bytes], object]] = {
     b"authUsers": lambda _, __, value: parse_protobuf(value),
     b"lease": _add_lease,
 }
-"""Handlers for the buckets that hold one record per item."""
 _FIELD_PARSERS: dict[tuple[bytes, bytes], tuple[str, Callable[[bytes], object]]] = {
     (b"auth", b"authEnabled"): ("auth_enabled", _parse_bool),
     (b"cluster", b"clusterVersion"): ("cluster_version", _read_version),

@@ -14,11 +14,7 @@ _BYTE = 1 << 23
 
 
 def _load_crc32c() -> Callable[..., int]:
-    """Load `crc32c` directly from its extension module.
-
-    Importing the package loads importlib.metadata and much of the email package to read its version. That accounts for
-    a fifth of each worker's startup time.
-    """
+    """Load the extension module directly, because importing the package takes a fifth of each worker's startup time."""
     package = find_spec("crc32c")
     locations = package.submodule_search_locations if package is not None else None
     spec = PathFinder.find_spec("_crc32c", locations)
@@ -36,10 +32,7 @@ crc32c = _load_crc32c()
 
 
 def combine_crc32c(first: int, second: int, second_bytes: int) -> int:
-    """Return the CRC-32C of A + B, given the checksums of A and B and the length of B.
-
-    The first checksum is multiplied by x^(8 * len(B)) modulo the Castagnoli polynomial, so no data is read again.
-    """
+    """Return the CRC-32C of A + B, given the checksums of A and B and the length of B."""
     return _multiply(first, _shift(second_bytes)) ^ second
 
 

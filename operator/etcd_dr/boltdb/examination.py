@@ -1,8 +1,6 @@
 """Check a complete database file, and compute its status and HashKV.
 
-The meta page, the freelist, the root bucket and the branches of the `key` bucket are read first. Workers then start on
-the records of that bucket while this process reads the other buckets. A status is returned only if every record was
-readable. The live key count and HashKV also require that no bucket has errors.
+The live key count and HashKV require that no bucket has errors.
 
 HashKV at revision R and compact revision C is the CRC-32C of "key", followed by the key and value of each record in
 order (etcd mvcc/kvstore.go, hashByRev; mvcc/hash.go, kvHasher). It omits:
@@ -67,8 +65,6 @@ class WantedResults:
 
 @dataclass(slots=True)
 class _BucketTotals:
-    """The running CRC-32C, byte count and record count of a bucket."""
-
     checksum: int = 0
     byte_count: int = 0
     record_count: int = 0
@@ -85,8 +81,6 @@ class _BucketTotals:
 
 @dataclass(slots=True)
 class _ExaminationState:
-    """The results accumulated during an examination."""
-
     contents: DatabaseMetadata
     sums: dict[bytes, _BucketTotals] = field(default_factory=dict)
     revision: int = 0
@@ -104,10 +98,7 @@ def examination(
     findings: Findings,
     stop: Callable[[], object] | None = None,
 ) -> DatabaseStatus | None:
-    """Check the database and return its status, or None if any record is unreadable.
-
-    `stop` is called periodically, and its exceptions propagate.
-    """
+    """Check the database and return its status, or None if any record is unreadable."""
     database = open_database(source, findings, in_place=False)
     if database is None:
         return None
@@ -225,10 +216,9 @@ def _compute_hash_kv(
     *,
     before_bump: bool = False,
 ) -> tuple[HashKv, int | None]:
-    """Return the HashKV and the number of live keys, which is None if they did not have to be counted.
+    """Return the HashKV and, if they were counted, the number of live keys. Raises _Inconclusive.
 
-    The reader must have completed a check with key hashes and without errors. `before_bump` accounts for the live
-    record that a revision bump will append. Raises _Inconclusive if the file does not determine the hash.
+    The reader must have completed a check with key hashes and without errors.
     """
     end = reader.records_up_to(revision)
     compacted = reader.records_up_to(compact_revision)
@@ -255,7 +245,6 @@ def read_hash_kv(
     compact_revision: int | None,
     stop: Callable[[], object] | None = None,
 ) -> HashKv:
-    """Compute the HashKV of an open file. Raises SnapshotDamaged or RevisionUnavailable."""
     findings = Findings()
     database, bucket = open_records(source, findings, in_place=False)
     contents = DatabaseMetadata(findings)
@@ -287,10 +276,6 @@ def read_hash_kv(
 
 
 def open_records(source: OpenedSource, findings: Findings, *, in_place: bool = True) -> tuple[Database, Bucket]:
-    """Open a database and return it with its `key` bucket. Raises SnapshotDamaged.
-
-    See `open_database` for `in_place`.
-    """
     database = open_database(source, findings, in_place=in_place)
     bucket = database.bucket(KEY_BUCKET) if database is not None else None
     if bucket is None and not findings.error_count:
@@ -302,7 +287,6 @@ def open_records(source: OpenedSource, findings: Findings, *, in_place: bool = T
 
 
 def raise_if_damaged(source: OpenedSource, findings: Findings) -> None:
-    """Raise SnapshotDamaged with the first error in `findings`, if there is one."""
     if not findings.error_count:
         return
     first = next(finding for finding in findings.listed if finding.is_error)

@@ -83,7 +83,6 @@ class _NewLeaves:
 
 
 def _page_boundaries(cumulative_sizes: list[int], capacity: int) -> list[int]:
-    """Return the row indexes of the page boundaries, given the cumulative row sizes in bytes."""
     boundaries = [0]
     preceding_bytes = 0
     while boundaries[-1] < len(cumulative_sizes):
@@ -129,7 +128,6 @@ def _encode_leaves(leaves: _NewLeaves, *, page_size: int) -> memoryview:
 
 
 def _scatter(image: bytearray, offsets: Ints, items: NDArray[np.void]) -> None:
-    """Write fixed-size items to arbitrary offsets in `image`."""
     size = items.dtype.itemsize
     sliding_view = np.ndarray((len(image) - size + 1,), dtype=f"V{size}", buffer=image, strides=(1,))
     sliding_view[offsets] = items.view(f"V{size}")
@@ -224,7 +222,6 @@ class _DatabaseAppender:
         return BUCKET_FLAG, name, BUCKET_HEADER.pack(root, 0)
 
     def _extend_bucket(self, entry: bytes, records: NewRecords, compaction: CompactionPlan | None) -> int:
-        """Append the records to a bucket, and return its new root page ID."""
         if len(entry) < BUCKET_HEADER.size:
             raise PeekFailed("a bucket header is too short")
         root: int = BUCKET_HEADER.unpack_from(entry)[0]
@@ -258,7 +255,6 @@ class _DatabaseAppender:
         return self._build_root(added)
 
     def _detach_left_sibling(self, edge: list[list[_Child]], has_edge_child: list[bool], depth: int) -> list[_Child]:
-        """Detach the branch to the left of the edge, and return its children, or an empty list if there is none."""
         if not depth:
             return []
         above = edge[depth - 1]
@@ -287,14 +283,12 @@ class _DatabaseAppender:
         return edge
 
     def _build_root(self, children: Iterable[_Child]) -> int:
-        """Write branch levels above the children until one page remains, and return its ID."""
         level = list(children)
         while len(level) > 1:
             level = list(self._write_branches(level))
         return level[0][1] if level else self._write_page(LEAF_FLAG, 0, b"", b"")
 
     def _allocate_leaves(self, rows: RecordRows, indexes: Ints | None = None) -> Iterator[_Child]:
-        """Allocate and yield leaves for the rows, optionally restricted to `indexes`. The leaves are written later."""
         capacity = int(self._meta.page_size * _FILL_FRACTION) - PAGE_HEADER.size
         start = 0
         count = len(rows) if indexes is None else len(indexes)
@@ -326,7 +320,6 @@ class _DatabaseAppender:
             start += boundaries[-1]
 
     def _write_leaves(self, rows: Iterator[_Row]) -> Iterator[_Child]:
-        """Write the rows to leaves, and yield the first key and page ID of each leaf."""
         capacity = int(self._meta.page_size * _FILL_FRACTION) - PAGE_HEADER.size
         table: list[tuple[int, int, int]] = []
         data: list[bytes] = []
@@ -384,7 +377,6 @@ class _DatabaseAppender:
         return self._write_page(BRANCH_FLAG, len(keys), elements.tobytes(), b"".join(keys))
 
     def _write_page(self, flags: int, count: int, table: bytes, data: bytes) -> int:
-        """Write a page and any overflow pages that it needs, and return its ID."""
         size = self._meta.page_size
         number = self._next_page
         pages = -(-(PAGE_HEADER.size + len(table) + len(data)) // size)

@@ -44,7 +44,6 @@ class Findings:
         self.add(Damage(code, where, detail, DamageSeverity.WARNING))
 
     def add(self, finding: Damage) -> None:
-        """Count a finding, and list it if the limits allow."""
         self._totals[finding.severity] += 1
         if (
             self._listed_counts[finding.severity] < _LIMITS[finding.severity]
@@ -59,12 +58,10 @@ class Findings:
         return list(map(int, indices[:_MAX_PER_CODE]))
 
     def suppress(self, *, errors: int, warnings: int) -> None:
-        """Count findings without listing them."""
         self._totals[DamageSeverity.ERROR] += errors
         self._totals[DamageSeverity.WARNING] += warnings
 
     def merge(self, other: Findings) -> None:
-        """Append the findings and counts of another collector."""
         for finding in other.listed:
             self.add(finding)
         listed_errors = sum(finding.is_error for finding in other.listed)
@@ -80,16 +77,13 @@ class Findings:
 
     @property
     def error_count(self) -> int:
-        """The number of errors, including suppressed errors."""
         return self._totals[DamageSeverity.ERROR]
 
     @property
     def suppressed_count(self) -> int:
-        """The number of findings that were counted but not listed."""
         return sum(self._totals.values()) - len(self._findings)
 
     def to_plain(self) -> PlainFindings:
-        """Convert the findings to JSON-serializable values."""
         listed = [
             (finding.code, finding.location, finding.detail, finding.severity.value) for finding in self._findings
         ]
@@ -97,7 +91,6 @@ class Findings:
 
     @classmethod
     def from_plain(cls, plain: PlainFindings) -> Findings:
-        """Restore findings from the output of `to_plain`."""
         findings = cls()
         listed, totals, findings.is_incomplete = plain
         findings._findings = [
@@ -108,7 +101,6 @@ class Findings:
 
 
 def format_bytes(raw: bytes | memoryview, *, limit: int = 40) -> str:
-    """Format untrusted bytes as quoted, escaped text, truncated to `limit` bytes."""
     head = bytes(raw[:limit])
     text = "".join(chr(byte) if 0x20 <= byte < 0x7F and byte not in b"\\'" else f"\\x{byte:02x}" for byte in head)
     return f"'{text}'" if len(raw) <= limit else f"'{text}'... ({len(raw)} bytes)"

@@ -59,7 +59,6 @@ class WordStore:
         return segment
 
     def read(self, segment: Segment | None, *, recompute: Callable[[], Words]) -> Words:
-        """Return the words of a segment, or call `recompute` if they were not stored or cannot be read."""
         if segment is not None:
             owner, offset, count = segment
             words = np.empty(count, dtype=np.uint64)
@@ -92,7 +91,6 @@ class DropMarks:
             )
 
     def between(self, start: int, end: int) -> Flags:
-        """Return the marks of the records from ordinal `start` up to, but not including, `end`."""
         bits = np.unpackbits(np.bitwise_or.reduce(self._rows[:, start >> 3 : (end + 7) >> 3]))
         return bits[start & 7 :][: end - start].view(np.bool_)
 
@@ -105,7 +103,6 @@ class Partitioning:
 
     @classmethod
     def for_records(cls, record_count: int, *, max_records: int) -> Partitioning:
-        """Choose partitions of at most roughly `max_records` records, and at least two if parallel work pays off."""
         return cls(max((record_count // max_records).bit_length(), int(record_count > _MIN_PARALLEL_RECORDS)))
 
     @property
@@ -113,7 +110,6 @@ class Partitioning:
         return 1 << self.bits
 
     def contains(self, hashes: Words, partition: int) -> Flags:
-        """Return a mask of the hashes that belong to the partition."""
         if self.bits == 0:
             return np.ones(len(hashes), dtype=np.bool_)
         belongs: Flags = hashes >> np.uint64(64 - self.bits) == np.uint64(partition)
@@ -193,7 +189,6 @@ def _count_live(hashes: Words) -> int:
 
 
 def superseded_or_deleted(hashes: Words) -> Flags:
-    """Return a mask of the records that are deletions or are followed by a later record of the same key."""
     dropped = _deletion_mask(hashes)
     ordered = np.sort(hashes >> _TAG)
     repeated = ordered[1:][ordered[1:] == ordered[:-1]]
@@ -218,7 +213,6 @@ def _match_approximately(hashes: Words, targets: Words) -> Flags:
 
 
 def _latest_record_indexes(hashes: Words) -> Ints:
-    """Return the index of the last record of each key."""
     if len(hashes) == 0:
         return np.zeros(0, dtype=np.int64)
     keys = hashes >> _TAG

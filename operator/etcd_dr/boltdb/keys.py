@@ -44,7 +44,6 @@ class RevisionKeys:
 
     @classmethod
     def from_heads(cls, heads: Bytes, size: Ints) -> Self:
-        """Decode keys from the first `HEAD_BYTES` bytes of each record."""
         fields = heads.reshape(-1).view(_REVISION)
         main = fields["main"].astype(np.uint64)
         sub = fields["sub"].astype(np.uint64)
@@ -60,7 +59,6 @@ class RevisionKeys:
 
     @classmethod
     def lowest(cls) -> Self:
-        """Return an array that contains only the smallest possible key."""
         return cls(np.zeros(1, dtype=np.uint64), np.zeros(1, dtype=np.uint64))
 
     @classmethod
@@ -74,27 +72,22 @@ class RevisionKeys:
         return type(self)(self.main[index], self.marked_sub[index])
 
     def put(self, mask: Flags, keys: Self) -> None:
-        """Replace the keys selected by `mask` in place."""
         self.main[mask] = keys.main
         self.marked_sub[mask] = keys.marked_sub
 
     def sorts_before(self, other: Self) -> Flags:
-        """Return the elementwise result of `self < other`."""
         is_before: Flags = (self.main == other.main) & (self.marked_sub < other.marked_sub)
         is_before |= self.main < other.main
         return is_before
 
     def malformed(self) -> Flags:
-        """Return a mask of the keys that are not valid revisions."""
         return np.zeros(len(self.main), dtype=np.bool_) if self._malformed is None else self._malformed
 
     @property
     def is_tombstone(self) -> Flags:
-        """A mask of the keys that mark a deletion."""
         return (self.marked_sub & np.uint64(1)).astype(np.bool_)
 
     def text(self, index: int) -> str:
-        """Format one key for use in a finding."""
         marked_sub = int(self.marked_sub[index])
         return f"revision {int(self.main[index])}_{marked_sub >> 1}{'t' if marked_sub & 1 else ''}"
 

@@ -1,11 +1,8 @@
 """Read and validate the `key` bucket, which holds every stored revision of every key.
 
-The leaves are divided into independent chunks of about 16,000 records, which any process can read in any order. Each
-chunk is read in batches with a bounded number of records and bytes. Record offsets refer to `RecordBatch.image`, which
-is the file itself unless a `Window` copied the pages.
-
-`Keyspace.records` checks the page structure and the format and order of the revision keys. `Keyspace.check_values`
-checks the values. Unreadable records are reported and skipped.
+The leaves are divided into independent chunks of about 16,000 records, which any process can read in any order. Record
+offsets refer to `RecordBatch.image`, which is the file itself unless a `Window` copied the pages. Unreadable records
+are reported and skipped.
 """
 
 from __future__ import annotations
@@ -24,7 +21,6 @@ from etcd_dr.boltdb.keyvalue import HEAD_BYTES, KeyHasher, UserKeys, fits_layout
 from etcd_dr.boltdb.tree import Elements, LazyLeaves, Leaves, Pages, PageSpans, read_elements, read_leaf_spans
 
 KEY_BUCKET_LABEL = "bucket key"
-"""The bucket's name in findings."""
 MAX_REVISION = (1 << 63) - 1
 _RECORDS_PER_CHUNK = 16_384
 _RECORDS_PER_BATCH = 32_768
@@ -39,10 +35,8 @@ class RecordBatch:
 
     elements: Elements
     heads: Bytes
-    """The first bytes of each record."""
     keys: RevisionKeys
     image: Image
-    """The buffer that the element offsets refer to."""
     spans: PageSpans
     """The pages of the batch, indexed by `elements.page_index`."""
     file_offset_delta: Ints
@@ -58,8 +52,6 @@ class RecordBatch:
 
 
 class Keyspace:
-    """The leaves of the `key` bucket, divided into chunks."""
-
     def __init__(self, pages: Pages, leaves: Leaves[RevisionKeys] | LazyLeaves) -> None:
         self._pages = pages
         self.image = pages.image
@@ -68,11 +60,9 @@ class Keyspace:
 
     @property
     def chunk_count(self) -> int:
-        """The number of chunks. Chunks are numbered from 0 in key order."""
         return -(-len(self._leaves) // self._leaves_per_chunk)
 
     def first_leaf(self, chunk: int) -> int:
-        """Return the index of the chunk's first leaf."""
         return chunk * self._leaves_per_chunk
 
     def chunk_before(self, revision: int) -> int:
@@ -114,13 +104,11 @@ class Keyspace:
         return PageSpans(page, page * pages.page_size, np.zeros_like(page), span)
 
     def validate_spans(self, sizes: PageSpans) -> tuple[PageSpans, Ints]:
-        """Validate leaves from `leaf_sizes`, and return the valid leaves and their indexes. Raises UnevenTree."""
         if isinstance(self._leaves, LazyLeaves):
             return read_leaf_spans(self._pages.with_findings(Findings()), sizes.page, where=KEY_BUCKET_LABEL)
         return sizes, np.arange(len(sizes))
 
     def read_spans(self, spans: PageSpans) -> Iterator[tuple[int, RecordBatch]]:
-        """Yield (index of the first leaf, record batch) for the given leaves, without reporting damage."""
         for first, last in _split_batches(spans):
             yield first, _read_batch(self._pages, spans.part(first, last), Findings())
 
@@ -147,7 +135,6 @@ class Keyspace:
             self._pages.window.close()
 
     def check_values(self, records: RecordBatch, keys: UserKeys, findings: Findings) -> None:
-        """Validate the KeyValue message of each record."""
         is_tombstone = records.keys.is_tombstone
         end = records.elements.end
         fits = fits_layout(records.image, keys, end, main=records.keys.main, is_tombstone=is_tombstone)
@@ -164,7 +151,6 @@ class Keyspace:
                 findings.error(code, _format_location(records, row), detail)
 
     def user_keys(self, records: RecordBatch) -> UserKeys:
-        """Locate the user key within each record's value."""
         return locate_keys(records.heads, records.elements.start, records.value, records.elements.end)
 
     def key_hashes(self, records: RecordBatch, keys: UserKeys, hasher: KeyHasher) -> Words:
@@ -175,7 +161,6 @@ class Keyspace:
         return hashes
 
     def checksum(self, records: RecordBatch, mask: Flags | None = None) -> tuple[int, int]:
-        """Return the CRC-32C and total size of the keys and values, optionally restricted to `mask`."""
         start = records.elements.start
         end = records.elements.end
         if mask is not None:
@@ -211,7 +196,6 @@ def _read_batch(pages: Pages, file_spans: PageSpans, findings: Findings) -> Reco
 
 
 def _check_order(records: RecordBatch, leaves: Leaves[RevisionKeys], leaf: Ints, findings: Findings) -> None:
-    """Report records that are out of order. `leaf` maps each page of the batch to its index in `leaves`."""
     main = records.keys.main
     marked_sub = records.keys.marked_sub
     # Ignore the deletion marker, because a revision must not appear as both a put and a deletion.
@@ -233,7 +217,6 @@ def _check_order(records: RecordBatch, leaves: Leaves[RevisionKeys], leaf: Ints,
 
 
 def _upper_bounds(leaves: Leaves[RevisionKeys], leaf: Ints) -> RevisionKeys:
-    """Return the exclusive upper bound for the keys of each leaf."""
     fence = leaves.fence.take(np.minimum(leaf + 1, len(leaves) - 1))
     is_last = leaf + 1 == len(leaves)
     if is_last.any():
@@ -270,14 +253,12 @@ def _format_location(records: RecordBatch, row: int) -> str:
 
 
 def _leaves_per_chunk(pages: Pages, leaves: Leaves[RevisionKeys] | LazyLeaves) -> int:
-    """Estimate from a sample how many leaves hold the target number of records per chunk."""
     counts = pages.headers(leaves.sample)["count"]
     records = max(1, int(counts.mean())) if len(counts) else 1
     return min(max(_RECORDS_PER_CHUNK // records, _LEAVES_PER_CHUNK[0]), _LEAVES_PER_CHUNK[1])
 
 
 def _split_batches(spans: PageSpans) -> Iterator[tuple[int, int]]:
-    """Split pages into index ranges with bounded record counts and sizes. A single page may exceed the bounds."""
     filled = np.cumsum(spans.count) // _RECORDS_PER_BATCH + np.cumsum(spans.span) // _BYTES_PER_BATCH
     cuts = [0, *(np.flatnonzero(filled[1:] != filled[:-1]) + 1).tolist(), len(spans)]
     yield from pairwise(cuts)

@@ -51,11 +51,7 @@ class UserKeys:
 
 
 def locate_keys(heads: Bytes, records: Ints, value: Ints, end: Ints) -> UserKeys:
-    """Locate each record's user key from the protobuf tag and length at the start of its value.
-
-    `records` and `value` are the offsets of the records and of their values. `heads` holds the first `HEAD_BYTES` bytes
-    of each record.
-    """
+    """Locate each record's user key. `records` and `value` are the offsets of the records and of their values."""
     tag, low, high = _value_heads(heads, value - records)
     has_two_bytes = low >= 0x80
     start = value + 2
@@ -72,7 +68,6 @@ def locate_keys(heads: Bytes, records: Ints, value: Ints, end: Ints) -> UserKeys
 
 
 def _value_heads(heads: Bytes, key_size: Ints) -> tuple[Bytes, Bytes, Bytes]:
-    """Return the first three bytes of each value. This is fastest if the revision keys all have the same size."""
     common_size = int(key_size[0]) if len(key_size) else 0
     first, second, third = (heads[:, common_size + index] for index in range(3))
     others = np.flatnonzero(key_size != common_size)
@@ -85,8 +80,6 @@ def _value_heads(heads: Bytes, key_size: Ints) -> tuple[Bytes, Bytes, Bytes]:
 
 
 class KeyHasher:
-    """Computes salted 64-bit hashes of user keys."""
-
     def __init__(self, salt: bytes) -> None:
         self._salt = salt
         # The multipliers derive from the salt, so that all processes agree. Odd multipliers lose no information.
@@ -99,7 +92,6 @@ class KeyHasher:
         return self._hash_key(b"") & ~1
 
     def hashes(self, image: Image, keys: UserKeys, value: Ints, end: Ints) -> Words:
-        """Return the hash of each record's key."""
         if len(keys.start) == 0:
             return np.zeros(0, dtype=np.uint64)
         words = (keys.size + 7) >> 3
@@ -157,7 +149,6 @@ class KeyHasher:
 
 
 def _parse_key(value: memoryview) -> bytes:
-    """Parse a record and return its key, or empty bytes if it is malformed or has no key."""
     try:
         return parse_protobuf(value).byte_strings.get(1, b"")
     except MalformedProtobuf:
@@ -206,7 +197,6 @@ def fits_layout(image: Image, keys: UserKeys, end: Ints, *, main: Words, is_tomb
 
 
 def _puts_fit(image: Image, offset: Ints, end: Ints, main: Words) -> Flags:
-    """Return a mask of the put records whose fields after the key are valid."""
     # Shorter reads are faster. Below revision 2^28, 16 bytes cover the integer fields of nearly all records.
     words = 2 if int(main.max(initial=0)) < 1 << 28 else 3
     fits = _check_put_fields(words, image, offset, end, main)
@@ -217,7 +207,6 @@ def _puts_fit(image: Image, offset: Ints, end: Ints, main: Words) -> Flags:
 
 
 def are_first_versions(image: Image, keys: UserKeys, end: Ints) -> Flags:
-    """Return a mask of the put records that are known to be version 1 of their key."""
     offset = keys.start + keys.size
     table = image.gather(offset, 24).view("<u8")
     window = [np.ascontiguousarray(table[:, column], dtype=np.uint64) for column in range(3)]
@@ -284,7 +273,6 @@ def _read_varint_field(word: Words, tag: int) -> tuple[Words, Words, Flags]:
 
 
 def _decode_varints(groups: Words, bits: Words) -> Words:
-    """Convert the 7-bit groups of varints to integers."""
     longest = int(bits.max(initial=0))
     # Merge the groups into 14, 28 and then 49 bits. Short varints need fewer steps.
     if longest > 16:
@@ -297,7 +285,6 @@ def _decode_varints(groups: Words, bits: Words) -> Words:
 
 
 def _merge_groups(groups: Words, low: int, high: int, gap: int) -> Words:
-    """Shift every second group of bits down so that it adjoins its neighbor."""
     upper = groups & np.uint64(high)
     upper >>= np.uint64(gap)
     upper |= groups & np.uint64(low)
@@ -314,7 +301,6 @@ def _shift_window(window: list[Words], bits: Words) -> list[Words]:
 
 
 def _lease_fits(image: Image, offset: Ints, end: Ints) -> Flags:
-    """Return a mask of the records whose remainder is exactly a lease tag and a varint of at most nine bytes."""
     rows = image.gather(offset, 16)
     word = np.ascontiguousarray(rows[:, 1:9]).view("<u8").reshape(-1)
     terminators = ~word & np.uint64(0x8080_8080_8080_8080)

@@ -73,8 +73,7 @@ class CheckChunk:
 
 
 @dataclass(frozen=True, slots=True)
-class CountLive:
-    """The phase that counts the live keys of each partition."""
+class CountLive: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -128,8 +127,6 @@ class TaskResult:
 
 @dataclass(frozen=True, slots=True)
 class ChunkTable:
-    """The record count and the location of the key hashes for each chunk."""
-
     counts: Sequence[int]
     segments: Sequence[Segment | None]
 
@@ -171,18 +168,15 @@ class TaskRunner:
         return PrefixCounter(self._keyspace)
 
     def queue_length(self, phase: Phase) -> int:
-        """Return the number of tasks (chunks or key partitions) in a phase."""
         if isinstance(phase, CountLive | MarkDropped):
             return self._partitioning(phase).count
         return self._keyspace.chunk_count
 
     @cached_property
     def dropped(self) -> DropMarks:
-        """The bitmap of records that a compaction would drop. It is initially empty."""
         return self._create_marks(self.table.record_count)
 
     def perform(self, phase: Phase, queue: Iterable[int]) -> list[TaskResult]:
-        """Run tasks until the queue is empty, and return their results."""
         handlers: dict[type[Phase], Callable[[Any, int], TaskResult]] = {
             CheckChunk: self._check,
             CountLive: self._count_live,
@@ -194,7 +188,6 @@ class TaskRunner:
         return results
 
     def unclaimed_overflow(self, checked: TaskResult) -> tuple[Ints, Ints]:
-        """Return the page IDs and overflow counts of a chunk's leaves that have unclaimed overflow pages."""
         keyspace = self._keyspace
         words = self._store.read(
             checked.overflowing, recompute=lambda: keyspace.unclaimed_overflow(keyspace.spans(checked.number))
@@ -281,7 +274,6 @@ class TaskRunner:
         return TaskResult(chunk, checksum=checksum, byte_count=byte_count, findings=findings.to_plain())
 
     def _hash_mask(self, phase: HashChunk, records: RecordBatch, base: int) -> Flags:
-        """Return a mask of the records that contribute to HashKV."""
         ordinals = base + np.arange(len(records), dtype=np.int64)
         included = ordinals < phase.end
         if phase.compacted > base:
@@ -291,7 +283,6 @@ class TaskRunner:
         return included
 
     def _hashes(self, end: int) -> Iterator[Words]:
-        """Yield the key hashes of the records below ordinal `end`, one chunk at a time."""
         for chunk, base in enumerate(self.table.bases()[:-1].tolist()):
             if base < end:
                 yield self._load_or_recompute(chunk, self.table.segments[chunk], self._key_hashes)[: end - base]
@@ -334,7 +325,6 @@ class ParallelDatabaseReader:
     def check(
         self, phase: CheckChunk, *, findings: Findings, meanwhile: Callable[[], None] = _noop
     ) -> list[TaskResult]:
-        """Check all records, add any damage to `findings`, and return one result per chunk in order."""
         results = self.perform(phase, meanwhile=meanwhile)
         if any(result.is_uneven for result in results):
             # bbolt never writes an unbalanced tree. Restart with a full traversal and without workers.
@@ -359,10 +349,7 @@ class ParallelDatabaseReader:
     def perform(
         self, phase: Phase, *, numbers: Sequence[int] | None = None, meanwhile: Callable[[], None] = _noop
     ) -> list[TaskResult]:
-        """Run the tasks in `numbers` (by default, all tasks of the phase), and return their results in order.
-
-        `meanwhile` is called in this process while the workers start on the queue.
-        """
+        """Run the phase's tasks, or only `numbers`. `meanwhile` runs in this process while the workers start."""
         self._stop()  # Check for cancellation even if the workers take every task.
         numbers = range(self._worker.queue_length(phase)) if numbers is None else numbers
         if not self._pool.has_workers:
@@ -383,10 +370,7 @@ class ParallelDatabaseReader:
         return [results[number] for number in numbers]
 
     def hash_up_to(self, *, end: int, compacted: int, compact_revision: int) -> list[TaskResult]:
-        """Return the checksum and size of each chunk's contribution to HashKV (see `HashChunk`).
-
-        If all records of a chunk contribute, the checksum from the check phase is reused.
-        """
+        """Return the checksum and size of each chunk's contribution to HashKV."""
         phase = HashChunk(end=end, compacted=compacted, at_compaction=compact_revision)
         bases = self._table.bases()
         first = bases[:-1]
@@ -422,7 +406,6 @@ class ParallelDatabaseReader:
                 end -= len(records)
 
     def records_up_to(self, revision: int) -> int:
-        """Count the records whose main revision is at most `revision`."""
         chunk = self._keyspace.chunk_before(revision) if revision >= 0 else -1
         if chunk < 0:
             return 0
@@ -440,7 +423,6 @@ class ParallelDatabaseReader:
             yield number
 
     def _prepare(self, *, defer_leaves: bool) -> tuple[Keyspace, TaskRunner]:
-        """Traverse the tree, and initialize the task runners of this process and its workers."""
         if self._bucket.root == 0:
             self._pool.stop()  # An inline bucket is smaller than a page.
         image = self._pages.image

@@ -82,10 +82,7 @@ def peek_records(read_at: ReadAt) -> tuple[DatabasePeek, bool]:
 
 
 def _read_metadata(pages: PageReader, buckets: Mapping[bytes, bytes]) -> DatabaseMetadata:
-    """Read the metadata buckets.
-
-    Unparsable records are ignored, because they may result from a concurrent write or a newer etcd version.
-    """
+    """Read the metadata, ignoring unparsable records, which may result from a concurrent write or a newer etcd."""
     contents = DatabaseMetadata(Findings())
     for name in (b"meta", b"members", b"members_removed", b"cluster"):
         if name not in buckets:
@@ -123,7 +120,6 @@ def _newest_meta(read_at: ReadAt) -> Meta:
 
 
 def open_buckets(read_at: ReadAt) -> tuple[PageReader, dict[bytes, bytes]]:
-    """Return a page reader and the raw entry of each top-level bucket."""
     meta = _newest_meta(read_at)
     pages = PageReader(read_at, meta)
     buckets = {element.key: element.value for element in iter_leaf_elements(pages, meta.root) if element.is_bucket}
@@ -220,15 +216,10 @@ def _open_bucket(bucket: bytes) -> tuple[TreePage | None, int]:
 
 
 def revision_of(key: bytes | None) -> int:
-    """Return the main revision of an encoded revision key, or 0 if the key is missing or too short."""
     return int.from_bytes(key[:8]) if key is not None and len(key) >= 17 else 0
 
 
 def records_backwards(read_at: ReadAt) -> Iterator[tuple[bytes, memoryview]]:
-    """Yield the records of the `key` bucket, newest first, reading pages on demand.
-
-    Raises PeekFailed if a page is damaged.
-    """
     for page in _leaves_backwards(read_at):
         yield from page.records_backwards()
 
@@ -285,7 +276,6 @@ class FileVersions:
         return ((key, record) for _, key, record in self._live())
 
     def sample_records(self, max_count: int) -> dict[bytes, bytes]:
-        """Return an evenly spaced sample of the most recent live records, indexed by revision key."""
         revision_keys = [revision_key for revision_key, _, _ in islice(self._live(), _MAX_SAMPLE_CANDIDATES)]
         return self.records_at(revision_keys[:: -(-len(revision_keys) // max_count) or 1])
 
@@ -319,7 +309,6 @@ class FileVersions:
                 yield revision_key, key, record
 
     def keys(self) -> Iterator[bytes]:
-        """Yield the live keys."""
         return (key for key, _ in self.live())
 
     def versions_at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:

@@ -27,7 +27,6 @@ _HEAD_BYTES = 64
 
 
 def iter_bucket_records(source: OpenedSource, name: bytes) -> Iterator[tuple[bytes, bytes, int]]:
-    """Yield (key, value, file offset of the value) for each record of a top-level bucket. Raises SnapshotDamaged."""
     findings = Findings()
     database = open_database(source, findings, in_place=False)
     bucket = database.bucket(name) if database is not None else None
@@ -42,7 +41,6 @@ def iter_bucket_records(source: OpenedSource, name: bytes) -> Iterator[tuple[byt
 def iter_live_records(
     source: OpenedSource, pool: WorkerPool, *, stop: Callable[[], object] | None = None
 ) -> Iterator[tuple[bytes, memoryview]]:
-    """Return an iterator over the live keys and their records, newest first. Raises SnapshotDamaged."""
     findings = Findings()
     database, bucket = open_records(source, findings, in_place=False)
     reader = ParallelDatabaseReader(database.pages, bucket, pool, stop=stop)
@@ -57,10 +55,8 @@ def find_records(
 ) -> Iterator[tuple[bytes, memoryview]]:
     """Yield (key, record) for each live key that contains one of `words` near its start.
 
-    The leading bytes of all keys in a chunk are searched as one buffer, at about 500,000 keys per second. There may be
-    millions of matches, so their locations are spilled to disk until the latest record of each key is known.
-
-    Raises SnapshotDamaged or FileUnreadable. Exceptions from `stop` propagate.
+    There may be millions of matches, so their locations are spilled to disk until the latest record of each key is
+    known.
     """
     with open_spill_files(source, directory=scratch) as spill:
         try:
@@ -114,7 +110,6 @@ class _KeyMatches:
         raise_if_damaged(source, self._findings)
 
     def chunks(self) -> Iterator[Words]:
-        """Yield batches of rows in revision order."""
         for chunk, segment in self._segments.items():
             yield self._store.read(segment, recompute=partial(self._search_chunk, chunk)).reshape(-1, 3)
 
@@ -144,7 +139,6 @@ class _KeyMatches:
 
 
 def _find_matching_rows(heads: bytes, words: Sequence[bytes]) -> list[int]:
-    """Return the sorted indexes of the rows in which a match starts."""
     rows: set[int] = set()
     for word in words:
         offset = heads.find(word)
@@ -159,8 +153,7 @@ def iter_record_hashes(
 ) -> Iterator[tuple[Words, Words, Ints]]:
     """Yield batches of (main revision, marked sub revision, value hash) for comparison with the change log.
 
-    Only revisions in the range (`after`, `up_to`] are read, so a few changes in a large database are compared quickly.
-    Raises SnapshotDamaged or FileUnreadable. Exceptions from `stop` propagate.
+    Only revisions in the range (`after`, `up_to`] are read.
     """
     with open_source(path) as source:
         for defer_leaves in (True, False):

@@ -47,7 +47,6 @@ _MAX_VARINT_BYTES = 10
 _NO_LEASE = np.uint64(0)
 _LEASE_SCAN_ROWS = 1 << 16
 _MAX_REWRITE_BYTES = 64 << 20
-"""The maximum total size of the existing records to rewrite."""
 _MIN_MATCH_FRACTION = 0.05
 """The backward search stops at a chunk that contains at most this fraction of the keys that are still missing."""
 
@@ -76,12 +75,10 @@ class RecordRows:
 
     @property
     def key_size(self) -> Ints:
-        """The size of each revision key in bytes."""
         return REVISION_KEY_BYTES + (self.marked_sub & _TAG).astype(np.int64)
 
     @property
     def size(self) -> Ints:
-        """The combined size of each revision key and value in bytes."""
         return self.end - self.value + self.key_size
 
     def __len__(self) -> int:
@@ -91,7 +88,6 @@ class RecordRows:
         return RecordRows(self.image, *(getattr(self, column)[index] for column in _COLUMNS))
 
     def encode_keys(self) -> NDArray[np.void]:
-        """Encode the revision keys, padding each to the length of a tombstone key."""
         encoded = np.zeros(len(self), dtype=_REVISION_KEY_DTYPE)
         encoded["main"] = self.main
         encoded["separator"] = ord("_")
@@ -131,7 +127,6 @@ class OldRecords:
         self.is_inline = not bucket.root
 
     def bucket(self, name: bytes) -> dict[bytes, bytes]:
-        """Return the keys and values of a small bucket. Raises SnapshotDamaged if it is unreadable."""
         if name not in self._buckets:  # A second traversal would report the bucket's pages as referenced twice.
             self._buckets[name] = dict(self._read(self._database.bucket(name)))
         return self._buckets[name]
@@ -144,7 +139,6 @@ class OldRecords:
         raise_if_damaged(self._source, self._findings)
 
     def rows(self, pick: Callable[[RecordBatch], Flags] | None = None) -> Iterator[RecordRows]:
-        """Yield batches of records in order, optionally filtered by the mask that `pick` returns."""
         for chunk in range(self._keyspace.chunk_count):
             yield from self._read_chunk(chunk, pick)
 
@@ -186,7 +180,6 @@ class NewRecords:
         self._image_bytes = 0
         self._count = 0
         self.hasher = KeyHasher(os.urandom(16))
-        """The hasher used for the keys in `rows`."""
         self.rows = RecordRows.empty()
 
     def _open_file(self, directory: Path) -> int:
@@ -201,11 +194,9 @@ class NewRecords:
         self.close()
 
     def __len__(self) -> int:
-        """Return the number of records added so far."""
         return self._count
 
     def add(self, changes: ChangeBatch) -> None:
-        """Append the changes after all previously added records."""
         for start in range(0, len(changes), _BATCH_ROWS):
             self._add(changes.part(start, start + _BATCH_ROWS))
 
@@ -232,7 +223,6 @@ class NewRecords:
         self._image_bytes += last - first
 
     def seal(self) -> None:
-        """Map the staged files and expose them as `rows`."""
         if self._count:
             image = Image(memoryview(_map_file(self._image, self._image_bytes)), data_size=self._image_bytes)
             self.rows = RecordRows(image, *(self._column(name) for name in _COLUMN_DTYPES))
@@ -242,7 +232,6 @@ class NewRecords:
         return np.frombuffer(_map_file(self._columns[name], self._count * dtype.itemsize), dtype=dtype)
 
     def close(self) -> None:
-        """Release the rows and close their files."""
         self.rows = RecordRows.empty()
         self._exit_stack.close()  # Each mapping is released when its last array is freed.
 
@@ -302,12 +291,10 @@ def leases_in_use(old: OldRecords, new: RecordRows, *, known: Collection[int]) -
 
 
 def _leases(rows: RecordRows) -> Words:
-    """Return the apparent lease ID of each record, or 0 if it has none."""
     return np.where(rows.is_deletion, _NO_LEASE, _trailing_lease_ids(rows.image, rows.end))
 
 
 def _trailing_lease_ids(image: Image, end: Ints) -> Words:
-    """Return the trailing varint of each record if a lease tag precedes it, or 0 otherwise."""
     width = _MAX_VARINT_BYTES + 1
     tails = image.gather(np.maximum(end - width, 0), width)
     numbers = np.zeros(len(end), dtype=np.uint64)
@@ -360,10 +347,9 @@ def plan_compaction(old: OldRecords, new: RecordRows, *, up_to: int, finished: i
 
 
 def _select_tail(old: OldRecords, target_keys: Words, finished: int) -> tuple[RecordRows, bytes] | None:
-    """Return the trailing records to rewrite, and the separator key at which they start.
+    """Return the trailing records to rewrite, including all after `finished`, and their separator key.
 
-    The result includes all records after revision `finished`, plus earlier chunks while they contain enough of
-    `target_keys`. Return None if there are no records, or if the records after `finished` exceed the size limit.
+    Return None if there are no records, or if those after `finished` exceed the size limit.
     """
     parts: list[RecordRows] = []
     size = 0
@@ -415,7 +401,6 @@ def _are_oldest_records(rows: Ints, last: RecordRows, new: RecordRows, finished:
 
 
 def _are_first_versions(rows: RecordRows) -> Flags:
-    """Return a mask of the records that created their key."""
     if not len(rows):
         return np.zeros(0, dtype=np.bool_)
     keys = locate_keys(rows.image.gather(rows.value, HEAD_BYTES), rows.value, rows.value, rows.end)

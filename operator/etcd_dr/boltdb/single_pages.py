@@ -1,8 +1,7 @@
 """Read individual bbolt meta, branch and leaf pages. The `tree` module reads pages in bulk.
 
 The valid meta page with the higher transaction ID is used (bbolt db.go, meta). Damage to the other meta page is only a
-warning, because bbolt still opens the file. A meta page is validated by its magic number, version, page size, page
-references and checksum (FNV-1a of the first 56 bytes).
+warning, because bbolt still opens the file.
 
 The file is untrusted: page IDs are bounded by the high-water mark, and tree depth by `MAX_DEPTH`. An invalid branch or
 leaf raises PeekFailed.
@@ -29,7 +28,6 @@ LEAF_FLAG = 0x02
 META_FLAG = 0x04
 FREELIST_FLAG = 0x10
 BUCKET_FLAG = 0x01
-"""The flag of a leaf element that contains a bucket."""
 PAGE_HEADER = struct.Struct("<QHHI")  # id, flags, number of elements, overflow pages
 _BRANCH_ELEMENT = struct.Struct("<IIQ")
 LEAF_ELEMENT = struct.Struct("<IIII")  # flags, key offset, key size, value size
@@ -45,8 +43,6 @@ _META_END = PAGE_HEADER.size + _META.size
 
 @dataclass(frozen=True, slots=True)
 class Meta:
-    """The decoded fields of a meta page."""
-
     page_size: int
     root: int
     freelist: int
@@ -55,7 +51,6 @@ class Meta:
 
     @property
     def freelist_synced(self) -> bool:
-        """Whether the file contains a freelist page."""
         return self.freelist != NO_FREELIST
 
 
@@ -100,7 +95,6 @@ def read_meta(view: memoryview, *, data_size: int, findings: Findings) -> Meta |
 
 
 def _detect_page_size(view: memoryview) -> int:
-    """Return the page size from the first valid meta page. If there is none, raise the error for page 0."""
     errors = []
     for offset in (0, *_PAGE_SIZES):
         try:
@@ -113,7 +107,6 @@ def _detect_page_size(view: memoryview) -> int:
 
 
 def _parse_meta(view: memoryview, offset: int, *, page_size: int | None = None) -> Meta:
-    """Parse the meta page at `offset`. Raises _InvalidMetaPage if it is invalid or does not match `page_size`."""
     raw = bytes(view[offset + PAGE_HEADER.size : offset + _META_END])
     if len(raw) < _META.size:
         raise _InvalidMetaPage("file.truncated", "the meta page is truncated")
@@ -144,7 +137,6 @@ def _parse_meta(view: memoryview, offset: int, *, page_size: int | None = None) 
 
 
 def fnv1a(raw: bytes) -> int:
-    """Return the 64-bit FNV-1a hash."""
     digest = 0xCBF29CE484222325
     for byte in raw:
         digest = ((digest ^ byte) * 0x100000001B3) & 0xFFFF_FFFF_FFFF_FFFF
@@ -204,12 +196,10 @@ class TreePage:
         return (self.element(number) for number in range(self.count))
 
     def last_up_to(self, key: bytes) -> Element | None:
-        """Return the last element whose key is at most `key`, or None if there is none."""
         number = bisect_right(range(self.count), key, key=lambda index: self.element(index).key)
         return self.element(number - 1) if number else None
 
     def children(self) -> list[int]:
-        """Return the child page IDs of a branch in order."""
         table = self._raw[PAGE_HEADER.size : PAGE_HEADER.size + 16 * self.count]
         return [child for _, _, child in _BRANCH_ELEMENT.iter_unpack(table)]
 
@@ -229,15 +219,12 @@ class TreePage:
 
 
 class PageReader:
-    """Reads and validates the pages of a file one at a time."""
-
     def __init__(self, read_at: ReadAt, meta: Meta) -> None:
         self._read_at = read_at
         self._meta = meta
 
     @property
     def txid(self) -> int:
-        """The transaction ID of the meta page in use."""
         return self._meta.txid
 
     def page(self, number: int) -> TreePage:

@@ -46,17 +46,14 @@ class OpenedSource:
 
     @property
     def size(self) -> int:
-        """The size in bytes, including the trailer."""
         return len(self.view)
 
     @property
     def has_trailer(self) -> bool:
-        """Whether the file size implies a trailing SHA-256 checksum."""
         return self.size % TRAILER_MODULUS == TRAILER_BYTES
 
     @property
     def data_size(self) -> int:
-        """The size in bytes, excluding the trailer."""
         return self.size - TRAILER_BYTES if self.has_trailer else self.size
 
     def read(self, offsets: Sequence[int], sizes: Sequence[int]) -> list[bytes]:
@@ -91,7 +88,6 @@ def short_read_error(name: str) -> FileUnreadable:
 
 @contextmanager
 def open_source(source: Path | bytes | bytearray | memoryview) -> Iterator[OpenedSource]:
-    """Memory-map a file, or wrap an in-memory buffer. Raises FileUnreadable."""
     if not isinstance(source, Path):
         yield OpenedSource("(bytes in memory)", memoryview(source).cast("B"), None)
         return
@@ -150,10 +146,7 @@ def _read_trailer(source: OpenedSource) -> Trailer:
 
 
 def _verify_trailer(source: OpenedSource, *, stop: Callable[[], object]) -> Trailer:
-    """Compare the trailer with the SHA-256 digest of the preceding bytes.
-
-    The blocks are large, so that this thread rarely competes for the GIL.
-    """
+    """Hash the file in large blocks, so that this thread rarely competes for the GIL."""
     stored = _read_trailer(source)
     if not stored.present:
         return stored

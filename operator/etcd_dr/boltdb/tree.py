@@ -41,7 +41,7 @@ ELEMENT_BYTES = 16
 _LEAF_ELEMENTS = np.dtype([("flags", "<u4"), ("pos", "<u4"), ("key_size", "<u4"), ("value_size", "<u4")])
 _NO_FLAGS = np.zeros(1, dtype=np.uint64)
 BRANCH_ELEMENTS = np.dtype([("pos", "<u4"), ("key_size", "<u4"), ("child", "<u8")])
-"""The layout of a branch element. `pos` is the offset of the key relative to the element."""
+"""`pos` is the offset of the key relative to the element."""
 MAX_DEPTH = 64
 PAGE_HEADERS = np.dtype([("id", "<u8"), ("flags", "<u2"), ("count", "<u2"), ("overflow", "<u4")])
 _BRANCH_BATCH_SIZE = 512
@@ -49,7 +49,7 @@ _SAMPLED_LEAVES = 64
 _MAX_CACHED_LEAVES = 400_000
 """The leaf list is cached up to this length (10 MB), which saves about 10% of the run time."""
 K = TypeVar("K", RevisionKeys, ByteKeys)
-"""The type of a key array: `RevisionKeys` for the `key` bucket, and `ByteKeys` for all other buckets."""
+"""`RevisionKeys` for the `key` bucket, and `ByteKeys` for all other buckets."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -70,7 +70,6 @@ class PageSpans:
 
     @classmethod
     def concatenate(cls, parts: Sequence[PageSpans]) -> PageSpans:
-        """Concatenate one or more batches of pages."""
         return cls(*(np.concatenate([getattr(part, column.name) for part in parts]) for column in fields(cls)))
 
     def __len__(self) -> int:
@@ -254,7 +253,6 @@ class Leaves(Generic[K]):
 
     @property
     def sample(self) -> Ints:
-        """A sample of page IDs, spread evenly across the bucket."""
         return self.page[:: max(1, len(self) // _SAMPLED_LEAVES)]
 
     def part(self, start: int, end: int) -> Leaves[K]:
@@ -269,8 +267,6 @@ class Leaves(Generic[K]):
 
 @dataclass(frozen=True, slots=True)
 class _Level(Generic[K]):
-    """One level of a tree traversal: branch or leaf pages in key order."""
-
     page: Ints
     branch: Flags
     count: Ints
@@ -354,7 +350,6 @@ class LazyLeaves:
         return Leaves(child[index].astype(np.int64), lower.take(index), fence.take(index), None)
 
     def count_up_to(self, main: int) -> int:
-        """Count the leaves whose separator has a main revision of at most `main`."""
         branches = int(np.searchsorted(self._level.lower.main, np.uint64(main), side="right"))
         start, end = self._first_leaf[[max(branches - 1, 0), branches]].tolist()
         return int(start + (self.part(start, end).count_up_to(main) if start < end else 0))
@@ -455,7 +450,6 @@ def _expand_branches(pages: Pages, level: _Level[K], *, order: type[K], where: s
 
 
 def _read_children(pages: Pages, level: _Level[K], *, order: type[K], where: str) -> tuple[Ints, Words, K]:
-    """Return the parent index, page ID and separator of each child of a level's branches."""
     branches = np.flatnonzero(level.branch)
     spans = level.select(level.branch).spans(pages.page_size)
     parents: list[Ints] = []
@@ -533,7 +527,6 @@ def _visit_pages(pages: Pages, ids: Words, *, lower: K, fence: K, where: str, is
 
 
 def _check_headers(pages: Pages, page: Ints, *, where: str, is_root: bool) -> tuple[NDArray[np.void], Flags]:
-    """Return the page headers and a mask of the valid ones. Invalid headers are reported."""
     header = pages.headers(page)
     count = header["count"].astype(np.int64)
     overflow = header["overflow"].astype(np.int64)

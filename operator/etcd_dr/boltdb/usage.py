@@ -47,7 +47,6 @@ class PrefixCounter:
         )
 
     def encode(self, records: RecordBatch, keys: UserKeys) -> Words:
-        """Pack each record's size and prefix index into a 64-bit word."""
         heads = records.image.gather(keys.start, self._bounds.itemsize).view(self._bounds.dtype).reshape(-1)
         prefix_index = self._prefix_by_bound[np.searchsorted(self._bounds, heads, side="right") - 1]
         # A short key can match a longer prefix by accident, through the bytes that follow the key.
@@ -90,10 +89,7 @@ def _sample_folders(keyspace: Keyspace) -> Counter[bytes]:
 
 
 def _sample_leaves(keyspace: Keyspace) -> tuple[PageSpans, Ints]:
-    """Return a sample of leaves and the number of bytes that each represents.
-
-    Leaves are first sampled within each chunk, and the combined result is sampled again.
-    """
+    """Return a sample of leaves and the number of bytes that each represents."""
     empty = np.zeros(0, dtype=np.int64)
     parts = [PageSpans(empty, empty, empty, empty)]
     weights = [empty]

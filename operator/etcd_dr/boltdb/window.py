@@ -107,5 +107,4 @@ class Window:
 
 
 def _count_major_faults() -> int:
-    """Return this process's number of major page faults, which usually indicate disk reads."""
     return resource.getrusage(resource.RUSAGE_SELF).ru_majflt

@@ -48,7 +48,6 @@ _ONE_THREAD = {"OPENBLAS_NUM_THREADS": "1", "OMP_NUM_THREADS": "1"}
 
 
 def may_fork() -> bool:
-    """Return whether it is safe to fork this process."""
     if "grpc" in sys.modules:
         return False
     with suppress(OSError):
@@ -57,7 +56,6 @@ def may_fork() -> bool:
 
 
 def worker_environment() -> dict[str, str]:
-    """Return the environment for a spawned worker."""
     package_root = str(Path(etcd_dr.__file__).resolve().parents[1])
     search_path = os.pathsep.join(filter(None, (package_root, os.environ.get("PYTHONPATH"))))
     return {**os.environ, "PYTHONPATH": search_path, **_ONE_THREAD}
@@ -114,7 +112,6 @@ class WorkerProcess:
 
     @classmethod
     def spawn(cls, number: int, files: Sequence[int]) -> WorkerProcess:
-        """Start a worker in a new interpreter."""
         program = subprocess.Popen(
             [sys.executable, "-P", "-m", "etcd_dr.boltdb.parallel", str(number), *map(str, files)],
             stdin=subprocess.PIPE,
@@ -126,7 +123,6 @@ class WorkerProcess:
 
     @classmethod
     def fork(cls, serve: Callable[[BinaryIO, BinaryIO], None]) -> WorkerProcess:
-        """Fork a worker that runs `serve` and then exits."""
         request_read_fd, request_write_fd = os.pipe()
         response_read_fd, response_write_fd = os.pipe()
         pid = os.fork()
@@ -144,12 +140,10 @@ class WorkerProcess:
         return cls(pid, os.fdopen(request_write_fd, "wb"), os.fdopen(response_read_fd, "rb"))
 
     def kill(self) -> None:
-        """Kill the process, unless it has already been reaped."""
         if self.returncode is None:
             os.kill(self.pid, signal.SIGKILL)
 
     def close(self) -> None:
-        """Close the pipes and wait for the process to exit."""
         with suppress(BrokenPipeError):
             self.requests.close()
         if self.returncode is None:
@@ -195,7 +189,6 @@ class WorkerPool:
 
     @property
     def has_workers(self) -> bool:
-        """Whether any worker is running or is waiting to be forked."""
         return bool(self.workers) or self._pending_forks > 0
 
     def prepare(
@@ -236,7 +229,6 @@ class WorkerPool:
                 self.workers.append(WorkerProcess.fork(partial(serve, number)))
 
     def send(self, message: dict[str, Any]) -> None:
-        """Send a message to every worker."""
         line = json.dumps(message).encode() + b"\n"
         for worker in self.workers:
             with suppress(BrokenPipeError):
@@ -270,7 +262,6 @@ class WorkerPool:
         self._pending_forks = 0
 
     def close(self) -> None:
-        """Kill all workers and wait for them to exit."""
         self.stop()
         for worker in self.stopped:
             worker.close()

@@ -19,7 +19,6 @@ import sys
 
 
 def main() -> None:
-    """Run the command in `sys.argv` and exit with its status."""
     # Imports create no garbage, but at the default threshold, collection takes 10% of a short command's time.
     gc.set_threshold(100_000)
 
@@ -38,16 +37,14 @@ def main() -> None:
 
 
 def program_name() -> str:
-    """Return the program name for help output, which depends on whether etcd-dr runs as a kubectl plugin."""
     # In the file name of a kubectl plugin, an underscore represents a dash.
     return "kubectl etcd-dr" if sys.argv[0].rpartition("/")[2] == "kubectl-etcd_dr" else "etcd-dr"
 
 
 def _print_help(args: list[str]) -> bool:
-    """Print the help if the arguments are `[COMMAND]... --help`, and return whether it was printed.
+    """Handle `[COMMAND]... --help`, and return whether the help was printed.
 
-    This fast path saves about 20% of the run time by not importing `program`, which handles all other command lines and
-    reports any errors.
+    This saves about 20% of the run time by not importing `program`.
     """
     if args[-1:] not in (["--help"], ["-h"]) or not all(word.isalpha() for word in args[:-1]):
         return False

@@ -63,7 +63,6 @@ class ClusterAccess:
 
     @property
     def toolset(self) -> ConfiguredToolset:
-        """A new set of workflow dependencies for this cluster."""
         from etcd_dr.wiring.toolset import ConfiguredToolset
 
         return ConfiguredToolset(self.target, self.context, self.archive)
@@ -153,7 +152,6 @@ def open_cluster(
 
 @contextmanager
 def open_selected_store(target: Target, context: Context) -> Iterator[tuple[Target, ObjectStore]]:
-    """Select a store with `choose_store`, and yield the updated target and the open store."""
     from etcd_dr.wiring import open_store, open_target_store
 
     resolved = choose_store(target, open_store=lambda section: open_store(section, context, target.trust))
@@ -162,7 +160,6 @@ def open_selected_store(target: Target, context: Context) -> Iterator[tuple[Targ
 
 
 def resolve_cluster_name(target: Target, store: ObjectStore, context: Context, *, by_members: bool = False) -> str:
-    """Return the name of the cluster to use. With `by_members`, etcd may be queried to identify it."""
 
     def connect() -> EtcdConnector:
         from etcd_dr.wiring.members import connect_members

@@ -1,10 +1,7 @@
 """The `etcd-dr members defragment` command.
 
-The command shows its plan before it prompts for confirmation. The plan is recalculated before each member, so the
-leader is defragmented last even if leadership changes. If the run is blocked, the output includes the reason and the
-members that were already defragmented.
-
-An active NOSPACE alarm is always reported, because the cluster rejects writes even after a successful run.
+The plan is recalculated before each member, so the leader is defragmented last even if leadership changes. An active
+NOSPACE alarm is always reported, because the cluster rejects writes even after a successful run.
 """
 
 from __future__ import annotations

@@ -46,11 +46,7 @@ class DetectionInvocation(Protocol):
 
 
 def detect_cluster(invocation: DetectionInvocation, target: Target) -> Target | None:
-    """Detect the cluster on the --ssh-node nodes or on this host.
-
-    Returns the updated target, or None if no cluster is found. Raises NodeError if none of the specified nodes can be
-    inspected, and ConfigError if the settings are invalid.
-    """
+    """Detect the cluster on the --ssh-node nodes or on this host, or return None. Raises NodeError or ConfigError."""
     detector = _create_detector(invocation, target, invocation.context(with_events=False))
     if target.ssh_nodes:
         discovery = inspect_specified_nodes(detector, _specified_nodes(target))
@@ -70,10 +66,9 @@ def detect_for_recovery(
     stored: Sequence[MemberListEntry],
     confirm: ConfirmNodes,
 ) -> tuple[Target, NodeDiscoveryResult]:
-    """Detect all nodes of the cluster, and return the updated target and the discovery result.
+    """Detect all nodes of the cluster.
 
-    `stored` is the newest snapshot's member list. Raises NodeError, ConfigError or NothingPossible. Exceptions from
-    `confirm` are propagated.
+    `stored` is the newest snapshot's member list. Raises NodeError, ConfigError or NothingPossible.
     """
     detector = _create_detector(invocation, target, context)
     if target.ssh_nodes:
@@ -92,7 +87,6 @@ def detect_for_recovery(
 
 
 def combine_errors(nodes: Sequence[DiscoveredNode]) -> EtcdDrError:
-    """Return one error for the nodes whose inspection failed, with each distinct cause listed once."""
     groups: dict[str, list[tuple[DiscoveredNode, NodeError]]] = {}
     for node in nodes:
         if node.error is not None:
@@ -145,7 +139,6 @@ def _configured_endpoints(target: Target) -> Sequence[str]:
 
 
 def _raise_if_unusable(nodes: Sequence[DiscoveredNode]) -> None:
-    """Raise unless at least one node runs etcd as a static pod or as a systemd unit."""
     if any(node.setup is not None for node in nodes):
         return
     if server := next((node.server for node in nodes if node.server is not None), None):

@@ -31,7 +31,6 @@ class ErrorReporter:
     paste: HintCompleter | None = None
 
     def exit_status_for(self, error: EtcdDrError) -> int:
-        """Return the exit status for the error. The status of a canceled command is never overridden."""
         return error.exit_status if self.status is None or isinstance(error, Cancelled) else self.status
 
     def report(self, error: EtcdDrError) -> int:
@@ -49,7 +48,6 @@ class ErrorReporter:
 
 
 def error_page(error: EtcdDrError, *, debug: bool) -> Page:
-    """Yield an error and its hint. With `debug`, also yield its context."""
     yield hint_block(escape_unprintable(str(error)), label="error: ")
     yield hint_block(error.next_step, label="  next: ")
     if debug:
@@ -57,7 +55,6 @@ def error_page(error: EtcdDrError, *, debug: bool) -> Page:
 
 
 def wrap_unexpected_error(error: BaseException) -> EtcdDrError:
-    """Wrap an unexpected exception in an EtcdDrError that asks for a bug report. Its exit status is 70."""
     wrapped = EtcdDrError(
         f"unexpected error (this is probably a bug in etcd-dr): {type(error).__name__}: {error}"[:500],
         next_step="Run the command again with --log-level debug, and include the output in a bug report. See "

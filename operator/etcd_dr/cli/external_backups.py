@@ -1,8 +1,7 @@
-"""The `etcd-dr watch` command, which verifies external backups that another tool has written.
+"""The `etcd-dr watch` command, which verifies another tool's backups and never writes to their location.
 
 If a location is specified, the command needs no configuration, store or running etcd, and saves the results only if
-`--store` is set. Otherwise, it checks the configured external backups and saves the results, or falls back to the
-default backup directories on this machine. It never writes to the backup location.
+`--store` is set.
 """
 
 from __future__ import annotations
@@ -177,7 +176,6 @@ def _configured_target(invocation: Invocation) -> Target:
 
 
 def _find_default_directory() -> str:
-    """Return the default backup directory with the newest file, or the first existing directory if all are empty."""
     directory = max(filter(is_directory, DEFAULT_BACKUP_DIRECTORIES), key=_latest_mtime, default=None)
     if directory is None:
         raise UsageError(
@@ -194,7 +192,6 @@ def _find_default_directory() -> str:
 
 
 def _latest_mtime(location: str) -> float:
-    """Return the latest modification time of any file under the directory, or 0 if it has no files."""
     mtimes = [0.0]
     for folder, _, names in os.walk(location):
         for name in names:
@@ -231,7 +228,6 @@ def _run_drill(
 
 
 def _with_drill_result(outcome: BackupScanOutcome, drilled: Snapshot) -> BackupScanOutcome:
-    """Return a copy of the outcome whose catalog includes the drill result."""
     catalog = outcome.catalog
     snapshots = tuple(drilled if snapshot.id == drilled.id else snapshot for snapshot in catalog.snapshots)
     return replace(outcome, catalog=replace(catalog, snapshots=snapshots))
@@ -258,8 +254,7 @@ class _FileProgress:
 class _ExternalBackupReport:
     """The results of checking the external backups.
 
-    `drill_result` is the drill's outcome, or the error that prevented the drill. `location_argument` is the
-    shell-quoted location with a leading space, or an empty string if the user did not specify a location.
+    `location_argument` is shell-quoted with a leading space, or empty if the user did not specify a location.
     """
 
     target: Target
@@ -285,7 +280,6 @@ class _ExternalBackupReport:
 
     @property
     def files(self) -> list[Snapshot | BadFile]:
-        """The valid and invalid backup files that were read, newest first."""
         files: list[Snapshot | BadFile] = [*self.outcome.catalog.snapshots, *self.outcome.ledger.failed_backups]
         return sorted(files, key=lambda file: file.taken_at, reverse=True)
 
@@ -294,7 +288,6 @@ class _ExternalBackupReport:
         return _MAX_ROWS if self.saves_results else max(self.limit, _MAX_ROWS)
 
     def evaluate(self) -> ExternalBackupEvaluation:
-        """Return the overall status and the findings for the backups."""
         return ExternalBackupEvaluation.of(
             self.outcome.catalog,
             self.outcome.ledger,
@@ -307,7 +300,6 @@ class _ExternalBackupReport:
         )
 
     def add_location(self, next_step: str) -> str:
-        """Add the backup location to every `etcd-dr watch` command in a hint."""
         return hint(*(self._with_location(part) for part in hint_parts(next_step)))
 
     def _with_location(self, part: str | ShellCommand) -> str | ShellCommand:
@@ -417,7 +409,6 @@ def _notes(report: _ExternalBackupReport) -> Iterator[str]:
 
 
 def _omitted_file_notes(report: _ExternalBackupReport) -> Iterator[str]:
-    """Yield notes that explain which files are omitted from the table."""
     ledger = report.outcome.ledger
     recent = report.outcome.pending.unsettled
     omitted_count = len(report.files) - report.max_rows

@@ -130,8 +130,7 @@ def _show_page(invocation: Invocation, page: ManualPage) -> None:
 def _show_in_pager(text: str, invocation: Invocation) -> bool:
     """Display text in the user's pager, and return False if no pager could be used.
 
-    As in git, the default pager is less, and an empty PAGER disables paging. LESS defaults to FRX, which prints short
-    text without paging, preserves colors and leaves the text on the screen.
+    As in git, the default is less with LESS=FRX, and an empty PAGER disables paging.
     """
     pager = invocation.environment.get(
         "PAGER", "less -R" if which("less", path=invocation.environment.get("PATH")) else ""

@@ -58,7 +58,6 @@ class Invocation:
     _cache: _InvocationCache = field(default_factory=_InvocationCache, repr=False, compare=False)
 
     def with_cluster(self, name: str) -> Invocation:
-        """Return a copy that behaves as if the user had specified `--cluster NAME`."""
         return replace(self, options=self.options.replace(cluster=name), _cache=_InvocationCache())
 
     @property
@@ -75,12 +74,10 @@ class Invocation:
 
     @property
     def screen(self) -> Screen:
-        """The screen for standard output."""
         return Screen(self.process.stdout)
 
     @property
     def hints(self) -> HintCompleter:
-        """A helper that adds this invocation's options to the commands in hints."""
         return HintCompleter(
             self.options.specified(),
             etcdctl_flags=self._etcdctl_flags(),
@@ -88,7 +85,6 @@ class Invocation:
         )
 
     def add_to_hints(self, ssh_nodes: Sequence[str]) -> None:
-        """Add --ssh-node flags to the commands in hints, as if the user had specified them."""
         self.options.ssh_node = list(ssh_nodes)
 
     def _etcdctl_flags(self) -> str:
@@ -126,7 +122,6 @@ class Invocation:
             draw(self.screen, content)
 
     def note(self, text: str) -> None:
-        """Print a sentence or a hint to standard error, unless --quiet is set."""
         if not self.options.quiet:
             draw(Screen(self.stderr), hint_block(text, label="") if text else "")
 
@@ -135,10 +130,6 @@ class Invocation:
         draw(Screen(self.stderr), hint_block(text, label="warning: "))
 
     def config(self) -> Config | None:
-        """Return the cached configuration, or None if there is no configuration.
-
-        Raises ConfigError if it is invalid.
-        """
         if not self._cache.is_config_loaded:
             self._cache.config = self._load_config()
             self._cache.is_config_loaded = True
@@ -146,7 +137,6 @@ class Invocation:
 
     @property
     def config_file(self) -> Path | None:
-        """The specified configuration file, or else the first default file that exists, or else None."""
         variable = self.environment.get(CONFIG_VARIABLE)
         if variable and not Path(variable).exists():
             from etcd_dr.config.fields import STRAY_CHARACTERS
@@ -200,7 +190,6 @@ class Invocation:
         return self.target() if target.describes_cluster or target.ssh_nodes else target
 
     def can_detect(self, target: Target, *, needs_nodes: bool) -> bool:
-        """Return whether the settings are incomplete and a node is available for cluster detection."""
         if target.talos is not None or target.watch is not None or target.server is not None:
             return False
         if target.control_plane is not None:
@@ -228,8 +217,7 @@ class Invocation:
     def configured_target(self, *, queries_members: bool = True) -> Target:
         """Return the target that the settings describe, without running cluster detection.
 
-        On a terminal, this prompts for a missing etcd password. Each note about the settings is printed once. Notes
-        about the etcd connection are printed only if `queries_members` is set. Raises UsageError or ConfigError.
+        On a terminal, this prompts for a missing etcd password. Raises UsageError or ConfigError.
         """
         if self._cache.target is None:
             self._cache.target = self._resolve_target(self.options.specified(), self.environment)
@@ -324,12 +312,10 @@ class Invocation:
 
     @property
     def prefers_text_logs(self) -> bool:
-        """Whether a service should log as text, because stderr is a terminal and no log format is configured."""
         config = self.config()
         return self.stderr.isatty() and (config is None or "format" not in config.log.model_fields_set)
 
     def service_context(self, cancellation: Cancellation) -> Context:
-        """Create the context for the operator, which writes logs but shows no progress."""
         from etcd_dr.adapters.context import EventLog, ServiceClock
         from etcd_dr.config.model import LogSection
 
@@ -358,10 +344,7 @@ def _with_local_server(target: Target) -> Target:
 
 
 def _create_password_file(secret: str) -> Path:
-    """Write a password to an anonymous in-memory file and return its path.
-
-    The adapters read passwords only from files. The file disappears when the process exits.
-    """
+    """Write a password to an anonymous in-memory file, because the adapters read passwords only from files."""
     descriptor = memfd_create("etcd-dr-password")
     with os.fdopen(os.dup(descriptor), "w", encoding="utf-8") as file:
         file.write(secret)
@@ -376,10 +359,9 @@ def confirm(
     yes: bool,
     preview_hint: str = "To preview the changes, use --dry-run.",
 ) -> None:
-    """Prompt the user to confirm an action by typing the cluster name, unless `yes` is set.
+    """Require the user to type the cluster name, unless `yes` is set.
 
-    The prompt repeats if the input does not match. Raises Cancelled if the user quits, and UsageError if standard input
-    is not a terminal.
+    Raises Cancelled if the user quits, and UsageError if standard input is not a terminal.
     """
     if yes:
         return

@@ -33,7 +33,6 @@ _KIT_VERDICTS = {
     KitResult.WARNING: (1, "This kit is usable for a recovery, but has warnings. Review them first."),
     KitResult.FAILED: (2, "This kit cannot be used until you fix the failed checks."),
 }
-"""The exit status and the final message for each overall result of `etcd-dr kit check`."""
 _RESULT_LABELS = {KitResult.FAILED: "FAILED", KitResult.SKIPPED: "skipped"}
 _CHECK_TITLES = {"log of changes": "change log"}
 """Display names of the checks whose name in the JSON output is not the standard term."""

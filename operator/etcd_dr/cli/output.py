@@ -1,14 +1,13 @@
 """Rendering of command output as text, JSON or YAML.
 
-Results go to standard output. Progress, notes and errors go to standard error. The JSON and YAML keys are stable
-(docs/reference/json-output.md). Human-readable output is a `Page` of lines, tables and hints, and follows these rules:
+Human-readable output is a `Page` of lines, tables and hints, and follows these rules:
 
 - Color never carries information on its own. NO_COLOR and TERM=dumb are respected.
 - Text is wrapped to the terminal width. Piped output is not wrapped.
 - Words and commands are never split, so that IDs, digests and paths can be searched for and pasted.
 - If a table is too wide even after wrapping, each row is printed as a list of labeled values.
 - Tables have no borders, which would waste space and get in the way of copying values.
-- All text is escaped with `plain`, because names from buckets, members and files are untrusted.
+- All text is escaped, because names from buckets, members and files are untrusted.
 """
 
 from __future__ import annotations
@@ -44,7 +43,6 @@ _STATUSES_BY_STYLE = {
     "weak": "info unset note left-out aborted undone",
 }
 STATUS_STYLES = {word: style for style, words in _STATUSES_BY_STYLE.items() for word in words.split()}
-"""The display style for each status value, such as a member state or a verification result."""
 _DEFAULT_COLUMNS = 80
 _UNLIMITED_WIDTH = 1 << 30
 _COLUMN_GAP = 2
@@ -108,7 +106,6 @@ class Screen:
 
     @property
     def can_redraw(self) -> bool:
-        """Whether the terminal supports overwriting previous lines."""
         return self.is_terminal and os.environ.get("TERM", "dumb") not in ("dumb", "unknown")
 
     def write(self, text: str) -> None:
@@ -159,7 +156,6 @@ def _to_dict(document: Document) -> dict[str, object]:
 
 
 def document_text(output: OutputFormat, document: Document) -> str:
-    """Return the document as JSON or YAML with a trailing newline."""
     if output is OutputFormat.JSON:
         return json.dumps(_to_dict(document), indent=2, ensure_ascii=False) + "\n"
     from etcd_dr.domain.yaml_text import dump_yaml  # PyYAML is slow to import.
@@ -235,7 +231,6 @@ Page = Iterator[PageElement]
 
 
 def hint_block(text: str, *, label: str = "next: ", style: str = "") -> HintBlock:
-    """Return a page element for a hint or a plain sentence. An empty hint prints nothing."""
     return HintBlock(text, label, style)
 
 
@@ -247,7 +242,6 @@ def hint_cell(text: str) -> StyledText:
 def table(
     headings: Sequence[str], rows: Iterable[Sequence[Cell]], *, right: Sequence[str] = (), unknown: str = ""
 ) -> Table:
-    """Build a table. The columns listed in `right` are right-aligned, and None is displayed as `unknown`."""
     return Table([[_escape_cell(unknown if cell is None else cell) for cell in row] for row in rows], headings, right)
 
 
@@ -264,7 +258,6 @@ def long_table(
 
 
 def key_value_table(pairs: Iterable[tuple[Cell, Cell]]) -> Table:
-    """Build a two-column table of labels and values."""
     return Table([[_escape_cell(name), _escape_cell(value)] for name, value in pairs])
 
 
@@ -280,7 +273,6 @@ def _escape_cell(cell: Cell) -> StyledText:
 
 
 def draw(screen: Screen, *parts: PageElement, indent: int = 0) -> None:
-    """Write a page to the screen."""
     lines = _render_lines(screen, parts, indent=indent, is_redrawn=False)
     while text := "".join(islice(lines, _BATCH_SIZE)):
         screen.write(text)
@@ -308,7 +300,6 @@ def _render_lines(screen: Screen, parts: Sequence[PageElement], *, indent: int, 
 
 
 def _layout_lines(part: PageElement, max_width: int, *, wrap_commands: bool) -> Iterator[list[StyledText]]:
-    """Yield each line of a page element as a list of styled fragments."""
     if isinstance(part, Table):
         yield from (
             _table_lines(part, max_width)
@@ -331,7 +322,6 @@ def _layout_lines(part: PageElement, max_width: int, *, wrap_commands: bool) -> 
 
 
 def _hint_lines(text: str, width: int, *, wrap_commands: bool) -> Iterator[str]:
-    """Yield the escaped lines of a hint."""
     for part in hint_parts(text):
         if isinstance(part, ShellCommand):
             line = _COMMAND_INDENT + escape_unprintable(part.text)
@@ -349,7 +339,6 @@ def _wrap_prose(text: str, width: int) -> list[str]:
 
 
 def wrap_text(text: str, width: int, *, words: re.Pattern[str] = _WORD) -> list[str]:
-    """Return the lines of a text, wrapped between words. A word that exceeds the width gets its own line."""
     if len(text) <= width:
         return [text.rstrip()]
     breaks = [0]
@@ -387,7 +376,6 @@ def _table_lines(table: Table, max_width: int) -> Iterator[list[StyledText]]:
 
 
 def _pad_cell(cell: StyledText, width: int, is_right: bool) -> list[tuple[StyledText, ...]]:
-    """Return the wrapped lines of a cell, each padded to the column width plus the gap between columns."""
     text, style = cell
     lines: list[tuple[StyledText, ...]] = []
     for piece in wrap_text(text, width):
@@ -429,7 +417,6 @@ def _measure_columns(rows: Iterator[Sequence[StyledText]], *, columns: int) -> t
 def _pair_lines(
     pairs: Sequence[Sequence[StyledText]], max_width: int, *, wrap_commands: bool = False
 ) -> Iterator[list[StyledText]]:
-    """Yield the lines of a key-value table. A value that does not fit next to its label is placed below it."""
     indent = max((_display_width(name) for (name, _), _ in pairs), default=0) + _COLUMN_GAP
     for name, (text, style) in pairs:
         is_whole = style == "whole" and not wrap_commands

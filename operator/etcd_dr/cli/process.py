@@ -87,10 +87,6 @@ def whoami() -> str:
 
 
 def home_directory(*, next_step: str) -> Path:
-    """Return the user's home directory.
-
-    Raises ConfigError, with `next_step` as the hint, if HOME is not set and the user has no passwd entry.
-    """
     try:
         return Path.home()
     except RuntimeError as error:
@@ -140,7 +136,6 @@ class StopHandler:
 
 
 def cancellation_error(signal_name: str) -> Cancelled:
-    """Return the error for a command that was stopped by a signal."""
     return Cancelled(f"the operation was canceled ({signal_name or signal.SIGINT.name})")
 
 

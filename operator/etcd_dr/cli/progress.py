@@ -38,15 +38,12 @@ class StoreRetryPrinter:
 
 
 def create_progress(screen: Screen, *, monotonic: Callable[[], float], is_quiet: bool) -> Progress:
-    """Return the progress reporter that suits the screen."""
     if is_quiet:
         return NoProgress()
     return ProgressBar(screen) if screen.can_redraw else ProgressLines(screen, monotonic=monotonic)
 
 
 class NoProgress:
-    """A progress reporter that prints nothing."""
-
     def begin(self, phase: str, *, total_bytes: int | None) -> None: ...
 
     def advance(self, count_bytes: int) -> None: ...
@@ -81,8 +78,6 @@ class ProgressLines:
 
 
 class ProgressBar:
-    """A temporary progress bar that shows the current phase, bytes transferred, rate and remaining time."""
-
     def __init__(self, screen: Screen) -> None:
         # rich is slow to import, and is needed only on a terminal.
         from rich import progress

@@ -145,11 +145,6 @@ def readiness(invocation: Invocation) -> int:
 def evaluate_store_readiness(
     reading: ClusterStoreState, differences: tuple[EnvironmentDifference, ...] = (), nodes: tuple[NodeAccess, ...] = ()
 ) -> Readiness:
-    """Evaluate whether the cluster can be recovered from the contents of its store.
-
-    `differences` lists mismatches between the newest verified snapshot and the current nodes and credentials. `nodes`
-    contains the results of the node access checks.
-    """
     target = reading.target
     now = reading.now
     facts = ReadinessFacts(

@@ -127,7 +127,6 @@ def _write_cluster_report(
 
 
 def _report_signer(access: ClusterAccess) -> ReportSigner | None:
-    """Return the signer for the report, or None if no signing key is configured."""
     key = access.store.signatures.public_key
     trust = access.target.trust
     if not key or trust is None or trust.signing_key is None:

@@ -43,7 +43,6 @@ def drill(invocation: Invocation, options: RequestDrillCommand) -> int:
 
 
 def _resolve_cluster_name(invocation: Invocation) -> str:
-    """Return the cluster name from the options or the environment, or else the only configured cluster."""
     name = invocation.options.cluster or invocation.environment.get("ETCD_DR_CLUSTER")
     if name:
         return name
@@ -61,10 +60,6 @@ def _resolve_cluster_name(invocation: Invocation) -> str:
 def _submit_request(
     invocation: Invocation, spec: RequestSpec, options: RequestSnapshotCommand | RequestDrillCommand
 ) -> int:
-    """Create a request resource, optionally wait for it to finish, and print its status.
-
-    Raises RequestFailed if the operator reports a failure.
-    """
     kubeconfig = options.resource.kubeconfig
     kube_context = options.resource.kube_context
     namespace = options.resource.namespace
@@ -162,10 +157,6 @@ def _deleted_error(request: RequestResource) -> ResourceMissing:
 
 
 def _exit_status(request: RequestResource, *, waited: bool, kubectl: str) -> int:
-    """Return the exit status for a request, or raise an error if the request failed or timed out.
-
-    `kubectl` is the command prefix for hints, including the flags that select the cluster and namespace.
-    """
     if request.failure is not None:
         raise RequestFailed(
             request.failure.message,
@@ -208,7 +199,6 @@ def wrap_in_kubectl_exec(next_step: str, request: RequestResource, kubectl: str)
 
 
 def _request_page(document: OperatorRequestDocument) -> Page:
-    """Yield the scalar fields of a request and its result as a single table."""
     rows = document.to_dict()
     if result := document.snapshot or document.drill:
         rows |= result.to_dict()

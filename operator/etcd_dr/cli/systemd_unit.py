@@ -90,7 +90,6 @@ def unit(invocation: Invocation) -> None:
 
 
 def _writable_directories(config: Config) -> Iterator[Path]:
-    """Yield the directories that the operator writes to, other than its private temporary directory."""
     yield from (store.directory.path for store in config.stores if store.directory is not None)
     if config.scratch_dir is not None:
         yield config.scratch_dir
@@ -105,7 +104,6 @@ def _executable_path() -> Path:
 
 
 def _find_non_root_owner(program: Path) -> str:
-    """Return a non-root owner of the executable or its Python environment, or an empty string if there is none."""
     for path in (program, program.resolve(), Path(sys.prefix)):
         with suppress(OSError, KeyError):
             if (owner := path.owner()) != "root":

@@ -1,8 +1,7 @@
-"""The `etcd-dr upgrade` commands, which check, rehearse and monitor an etcd upgrade and list its rollback paths.
+"""The `etcd-dr upgrade` commands, which never modify the cluster.
 
-The commands inspect the members and the rollback snapshots, and never modify the cluster. `rehearse` starts the new
-release on a copy of a member's data, isolated from the network. If no member can be copied, it restores a stored
-snapshot instead and reports the limitations of that test.
+`rehearse` starts the new release on a copy of a member's data, isolated from the network. If no member can be copied,
+it uses a stored snapshot.
 """
 
 from __future__ import annotations
@@ -91,7 +90,6 @@ from etcd_dr.workflows.upgrades.survey import (
 )
 
 _PROBLEM_EXIT_STATUS = 1
-"""The exit status if `upgrade status` advises against continuing, or if `upgrade back` finds no rollback path."""
 _STATUS_NODE_TIMEOUT_SECONDS = 5.0
 _REHEARSAL_NODE_TIMEOUT_SECONDS = 20.0
 _EXTRA_DISK_SPACE_BYTES = 1 << 30
@@ -109,11 +107,7 @@ _ROLLBACK_PATH_TITLES = {
 
 @dataclass(frozen=True, slots=True)
 class UpgradeInspection:
-    """The observed state of a cluster and its store, as needed by the upgrade commands.
-
-    `access` is None if no store is configured or the store is unavailable. In the second case, `store_problem` contains
-    the error message.
-    """
+    """The observed state of a cluster and its store. `access` is None if no store is configured or available."""
 
     target: Target
     context: Context
@@ -131,15 +125,13 @@ class UpgradeInspection:
         return ConfiguredToolset(self.target, self.context, self.access.archive if self.access is not None else None)
 
     def find_rollback_snapshot(self, minor: MinorVersion | None) -> RollbackSnapshot | None:
-        """Return the newest rollback snapshot for a minor version, or for any version if `minor` is None."""
         return find_rollback_snapshot(self.catalog, minor=minor) if self.catalog is not None else None
 
 
 def _inspect_cluster_and_store(invocation: Invocation, stack: ExitStack, context: Context) -> UpgradeInspection:
-    """Query the members and read the snapshot catalog. The store stays open until `stack` exits.
+    """Query the members and the store, which stays open until `stack` exits.
 
-    A store error is recorded in the result. Raises ConfigError if the configuration is invalid, and UsageError if the
-    cluster name is ambiguous.
+    Store errors are recorded in the result.
     """
     target = invocation.target()
     access: ClusterAccess | None = None
@@ -227,10 +219,7 @@ def _collect_upgrade_facts(
 
 
 def _require_store(inspection: UpgradeInspection) -> ClusterAccess:
-    """Return access to the store for the rollback snapshot, or raise UsageError if no store is available.
-
-    Call this function before the slow inspection of the members' files, so that the command fails early.
-    """
+    """Raise UsageError if no store is available. Call this before the slow inspection, to fail early."""
     if inspection.access is not None:
         return inspection.access
     if inspection.store_problem:
@@ -247,10 +236,9 @@ def _require_store(inspection: UpgradeInspection) -> ClusterAccess:
 
 
 def _take_rollback_snapshot(inspection: UpgradeInspection, report: UpgradeReport) -> UpgradeReport:
-    """Take a rollback snapshot, and return an updated report that includes it.
+    """Take a rollback snapshot.
 
-    Raises UsageError if the report has critical findings. They must be fixed first, or the snapshot would preserve the
-    problems.
+    Critical findings raise UsageError, because the snapshot would preserve the problems.
     """
     critical_codes = [finding.code for finding in report.findings if finding.severity is Severity.CRITICAL]
     if critical_codes:
@@ -276,7 +264,6 @@ def _take_rollback_snapshot(inspection: UpgradeInspection, report: UpgradeReport
 def _inspect_offline_source(
     invocation: Invocation, source: str, stack: ExitStack, context: Context
 ) -> MemberUpgradeFacts:
-    """Inspect the data directory, snapshot file or stored snapshot that `--from` specifies."""
     if is_data_directory(source):
         return read_directory(Path(source), context, wal=invocation.environment.get("ETCD_WAL_DIR"))
 
@@ -298,7 +285,6 @@ def _inspect_offline_source(
 
 
 def upgrade_page(invocation: Invocation, report: UpgradeReport) -> Page:
-    """Yield the text form of an upgrade check: the verdict, the members, the findings and the unchecked items."""
     yield report.summary, STATUS_STYLES[report.severity]
     headings = ("MEMBER", "ETCD", "DATABASE", "RAFT SNAPSHOT", "LOG", "SETTINGS")
     yield ["", table(headings, map(_member_row, report.survey.members))]
@@ -324,7 +310,6 @@ def _member_row(member: MemberUpgradeFacts) -> tuple[Cell, ...]:
 
 
 def _format_unchecked_items(report: UpgradeReport) -> list[str]:
-    """Format the unchecked items, merging items that share a reason and a set of members into one line."""
     by_subject: dict[tuple[str, str], list[str]] = {}
     for member, subject, reason in report.unchecked:
         by_subject.setdefault((subject, reason), []).append(member)
@@ -368,10 +353,7 @@ def rehearse(invocation: Invocation, options: UpgradeRehearseCommand) -> int:
 def _choose_member_to_copy(
     inspection: UpgradeInspection, nodes: Mapping[int, MemberUpgradeFacts], name: str | None
 ) -> ListedMember | None:
-    """Return the member to copy for a rehearsal, or None if no member's files are readable.
-
-    A follower is preferred over the leader. Raises UsageError if `name` specifies a member that cannot be copied.
-    """
+    """Return a member with readable files, preferably a follower. Raises UsageError if `name` cannot be copied."""
     rows = sorted(
         (row for row in inspection.cluster.view.listed if row.observation is not None), key=lambda row: row.label
     )
@@ -461,7 +443,6 @@ def _rehearse_on_snapshot(
     target_release: UpgradeTarget,
     ports: RehearsalPorts,
 ) -> UpgradeRehearsal:
-    """Rehearse the upgrade on the newest verified snapshot. Raises UsageError if no such snapshot exists."""
     snapshot = inspection.catalog.newest_verified if inspection.catalog is not None else None
     if snapshot is None or inspection.access is None:
         message = "cannot rehearse the upgrade: node access is not configured, and no verified snapshot is available"
@@ -541,7 +522,6 @@ def back(invocation: Invocation, options: UpgradeBackCommand) -> int:
 
 
 def _unknown_previous_version_error(inspection: UpgradeInspection, report: UpgradeStatusReport) -> UsageError:
-    """Return an error that suggests likely values for `--to` when the previous etcd version is unknown."""
     newest = report.progress.new
     unreachable = report.progress.unreachable
     message = f"cannot determine the previous etcd version ({report.advice.summary})"
@@ -643,11 +623,7 @@ def _snapshot_if_members_match(
 def _infer_rollback_target(
     progress: UpgradeProgress, rollback_snapshot: RollbackSnapshot | None
 ) -> MinorVersion | None:
-    """Return the rollback target if the first member to be upgraded appears not to have restarted.
-
-    This is assumed if a member is unreachable and the rollback snapshot has the minor version that the other members
-    run. Otherwise, return None.
-    """
+    """Return the rollback target if the first member to be upgraded appears not to have restarted."""
     snapshot_matches = rollback_snapshot is not None and rollback_snapshot.version.major_minor == progress.new
     return progress.new if progress.unreachable and snapshot_matches else None
 
@@ -703,11 +679,7 @@ def _status_page(invocation: Invocation, inspection: UpgradeInspection, report: 
 def _rollback_snapshot_lines(
     invocation: Invocation, rollback_snapshot: RollbackSnapshot | None, progress: UpgradeProgress
 ) -> Page:
-    """Yield the line that identifies the rollback snapshot.
-
-    A hint to unpin the snapshot is added only after the upgrade is complete, because until then it may be the only
-    means of rolling back.
-    """
+    """Suggest unpinning the snapshot only after the upgrade, because until then it may be the only rollback path."""
     if rollback_snapshot is not None:
         is_complete = (
             progress.stage is UpgradeStage.SETTLED

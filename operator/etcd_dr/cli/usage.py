@@ -1,7 +1,4 @@
-"""Conversion of click's usage errors to etcd-dr errors.
-
-If the user tried an option from another tool, the error includes a hint about the etcd-dr equivalent for that command.
-"""
+"""Conversion of click's usage errors to etcd-dr errors, with hints for the options of other tools."""
 
 from __future__ import annotations
 
@@ -33,7 +30,6 @@ OPTION_HINTS: Mapping[str, str] = {
     "-c": "To specify the configuration file, use --config FILE.",
     "-e": "To specify the members, use --endpoints URLS.",
 }
-"""Hints for options of other tools that apply to every command."""
 
 _NAMESPACE_FLAGS = ("--namespace", "-n", "--all-namespaces", "-A")
 _FILTER_FLAGS = ("--host", "--tag", "--selector", "-l")
@@ -95,7 +91,6 @@ _COMMAND_HINTS: Sequence[tuple[Sequence[str], Sequence[str], str]] = (
 
 
 def usage_error(error: click.UsageError, context: click.Context, args: Sequence[str]) -> UsageError:
-    """Convert a click error to a UsageError. `context` belongs to the command that failed to parse `args`."""
     command = context.command
     if not isinstance(command, Command):
         raise TypeError(command)
@@ -122,7 +117,6 @@ def _unknown_option_hint(flag: str, command: Command, args: Sequence[str]) -> st
 
 
 def _intended_command(command: Command, args: Sequence[str]) -> Command:
-    """Return the subcommand specified in `args`, even if parsing failed at a parent group."""
     for index in range(len(args)):
         if isinstance(command, Group):
             for word in expand_alias(args[index:], group=command.full_name)[:2]:
@@ -141,7 +135,6 @@ def _command_specific_hint(flag: str, words: str) -> str:
 
 
 def _value_hint(error: click.UsageError, command: Command, args: Sequence[str]) -> str:
-    """Return a hint for an invalid value or an extra argument that would be valid in another tool."""
     if isinstance(error, click.BadParameter):
         flags = error.param.opts if error.param is not None else []
         if "--output" in flags:
@@ -161,7 +154,6 @@ def _value_hint(error: click.UsageError, command: Command, args: Sequence[str]) 
 
 
 def _is_namespace_given_as_limit(flags: Sequence[str], args: Sequence[str]) -> bool:
-    """Return whether -n means --limit for this option, but was given a value that looks like a namespace."""
     return "--limit" in flags and "-n" in flags and _value_of(args, "-n")[:1].isalpha()
 
 
@@ -176,6 +168,5 @@ def _output_hint(command: Command, args: Sequence[str]) -> str:
 
 
 def _value_of(args: Sequence[str], *flags: str) -> str:
-    """Return the argument after the last occurrence of any of the flags, or an empty string."""
     values = [following for word, following in pairwise(args) if word in flags]
     return values[-1] if values else ""

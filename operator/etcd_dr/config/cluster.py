@@ -1,7 +1,7 @@
-"""Per-cluster settings, such as schedules, verification, retention, drills and recovery objectives.
+"""Per-cluster settings.
 
-Schedules are five-field cron expressions. Other notations are accepted if they have an exact cron equivalent, such as
-`@daily`, `daily`, `@every 6h`, `PT6H`, or `?` for `*`. The rest are rejected with a suggested correction.
+Schedules are five-field cron expressions. Other notations, such as `@every 6h`, are accepted only if they have an exact
+cron equivalent.
 """
 
 from __future__ import annotations
@@ -60,10 +60,6 @@ _MIN_CHANGE_RETENTION = timedelta(hours=1)
 
 
 def normalize_cron(text: str) -> str:
-    """Normalize a schedule to a five-field cron expression.
-
-    Raises ValueError if the schedule is invalid or never matches a date.
-    """
     expression = " ".join(text.split())
     if zone := _ZONE.fullmatch(expression):
         raise CorrectableValue(f'{text!r} must not include a time zone; use cron: "{zone[2]}" and time_zone: {zone[1]}')
@@ -101,7 +97,6 @@ def normalize_cron(text: str) -> str:
 
 
 def _identify_extra_field(parts: list[str]) -> tuple[str, list[str]] | None:
-    """Return the name of the extra field in a six-field expression and the other five fields, or None if unclear."""
     if _USER.fullmatch(parts[5]):
         return "user", parts[:5]
     # `?` is valid only as the day of the month or week, so its position shows that there is no seconds field.
@@ -111,10 +106,6 @@ def _identify_extra_field(parts: list[str]) -> tuple[str, list[str]] | None:
 
 
 def _interval_to_cron(text: str, interval: str) -> str:
-    """Convert an interval to a cron expression.
-
-    Raises ValueError with a suggested schedule if the interval does not evenly divide an hour or a day.
-    """
     duration = parse_duration(interval)
     if duration < _MINUTE:
         raise ValueError(f'{text!r} is shorter than the minimum interval of one minute; use "* * * * *"')
@@ -152,7 +143,6 @@ Cron = Annotated[str, BeforeValidator(_reject_number), AfterValidator(normalize_
 
 
 def shortest_gap(fields: str) -> timedelta:
-    """Return the shortest time between consecutive runs of a normalized cron expression."""
     slots = islice(CronSim(fields, datetime(2024, 1, 1, tzinfo=UTC)), _GAP_SAMPLE_SLOTS)
     return min((later - earlier for earlier, later in pairwise(slots)), default=timedelta.max)
 
@@ -201,7 +191,6 @@ class CompanionsSection(Section):
 
     @property
     def is_enabled(self) -> bool:
-        """Whether any companion files are configured."""
         return bool(self.files or self.node_files or self.kubeadm)
 
 
@@ -366,7 +355,6 @@ class RetentionSection(Section):
         return RetentionPolicy(**{**dict(self), "time_zone": ZoneInfo(self.time_zone)})
 
     def check_against(self, schedule: ScheduleSection | None) -> None:
-        """Raise ValueError if `keep_within` is shorter than the interval between scheduled snapshots."""
         if self.keep_within is None or schedule is None:
             return
         interval = shortest_gap(schedule.cron)
@@ -518,7 +506,6 @@ class ClusterSection(Section):
 
     @property
     def pods(self) -> PodsSection | None:
-        """The StatefulSet settings, or None if the cluster does not run in a StatefulSet."""
         return self.control_plane.active_pods if self.control_plane is not None else None
 
     @model_validator(mode="after")

@@ -16,7 +16,6 @@ from etcd_dr.domain.nodes.platforms import ConfigurablePlatform
 
 
 def _split_list(value: object) -> object:
-    """Split a string on whitespace, commas and semicolons. Other values are returned unchanged."""
     if not isinstance(value, str) or not value.strip():
         return value
     return tuple(re.split(r"[\s,;]+", value.strip(" \t\r\n,;")))
@@ -65,7 +64,6 @@ class EtcdSection(Section):
 
     @property
     def skips_tls_verification(self) -> bool:
-        """Whether certificate verification is disabled for a connection that may use TLS."""
         is_plain = self.endpoints and not any(endpoint.startswith("https:") for endpoint in self.endpoints)
         return self.insecure_skip_tls_verify and not is_plain
 
@@ -85,7 +83,6 @@ def _check_endpoint(endpoint: str) -> None:
 
 
 def _suggest_endpoint(endpoint: str) -> str:
-    """Suggest a complete URL for an invalid endpoint, using etcd's default client port if necessary."""
     scheme, _, netloc = endpoint.rpartition("://")
     host, colon, port = netloc.partition("/")[0].partition(":")
     if not re.fullmatch(r"[\w.-]+", host, re.ASCII) or (colon and not port.isdecimal()):
@@ -94,10 +91,9 @@ def _suggest_endpoint(endpoint: str) -> str:
 
 
 def suggest_ipv6_brackets(url: str) -> str:
-    """Return the URL with brackets around its IPv6 address, or an empty string if no brackets are missing.
+    """Return the URL with brackets around its IPv6 address, or an empty string if none are missing.
 
-    The last group is treated as the port if the rest is a valid address. Use the result only as a suggestion, because
-    an address such as `fd00::5:2379` is ambiguous.
+    This is only a suggestion, because an address such as `fd00::5:2379` is ambiguous.
     """
     scheme, separator, rest = url.partition("://")
     netloc, slash, path = rest.partition("/")
@@ -307,5 +303,4 @@ class ControlPlaneSection(Section):
 
     @property
     def active_pods(self) -> PodsSection | None:
-        """The StatefulSet settings, or None if the platform is not `pods`."""
         return self.pods if self.platform == "pods" else None

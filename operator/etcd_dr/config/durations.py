@@ -22,7 +22,6 @@ _UNIT_DURATIONS = {word: length for length, words in _UNITS.items() for word in 
 _UNIT_ABBREVIATIONS = {"second": "s", "minute": "m", "hr": "h"} | {
     word: word[0] for word in ("sec", "min", "hour", "day", "week")
 }
-"""Maps spelled-out time units to the abbreviations that error messages suggest."""
 _MONTH = timedelta(days=30)
 _YEAR = timedelta(days=365)
 _CALENDAR_UNITS = {
@@ -57,10 +56,7 @@ def parse_duration(text: str) -> timedelta:
 
 
 def parse_long_duration(text: str) -> timedelta:
-    """Parse a retention period, rejecting values such as `6m` that restic users may intend as months.
-
-    Minutes are unambiguous if they are written as `min`, follow a larger unit (`1h30m`) or precede seconds (`5m30s`).
-    """
+    """Parse a retention period, rejecting values such as `6m` that restic users may intend as months."""
     duration = parse_duration(text)
     (count, unit), *rest = _split_duration(text)
     if unit == "m" and 0 < float(count) <= _MAX_PLAUSIBLE_MONTHS and not (rest and rest[0][1] in ("s", "ms")):
@@ -100,7 +96,6 @@ def _format_in_days(parts: list[tuple[str, str]]) -> str:
 
 
 def format_config_duration(duration: timedelta) -> str:
-    """Format a duration with millisecond precision in the largest possible units, such as `1h30m`."""
     rest = round(duration.total_seconds() * 1000)
     parts = []
     for unit, size in (("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1000), ("ms", 1)):
@@ -145,4 +140,3 @@ LongDuration = Annotated[
     BeforeValidator(_coerce_long),
     PlainSerializer(format_long_duration, return_type=str),
 ]
-"""A duration that is typically days or longer. Values such as `6m` are rejected because they could mean months."""

@@ -38,11 +38,7 @@ _NOT_REQUIRED_BY_KIT = (
 
 
 def export_cluster_yaml(target: Target, *, cluster: str, signers: Sequence[Signer] = ()) -> str:
-    """Return an etcd-dr.yaml that describes only this cluster, for a break-glass kit.
-
-    The public keys of `signers` are inlined, and the signing key is omitted. Raises ConfigError if no store or cluster
-    connection is configured.
-    """
+    """Return this cluster's etcd-dr.yaml for a break-glass kit, with `signers` inlined and without the signing key."""
     store = target.require_store()
     sections = {name: getattr(target, name) for name in _CLUSTER_SECTIONS}
     cluster_entry: dict[str, object] = {"name": cluster, "store": store.name}
@@ -80,7 +76,6 @@ def list_kit_prerequisites(target: Target) -> tuple[tuple[str, Path], ...]:
 
 
 def list_required_paths(config: Config) -> Iterator[tuple[str, Path]]:
-    """Yield the configuration key and path of each file or directory that must already exist."""
     for key, path in _walk_paths(config, ""):
         if key not in _CREATED_ON_DEMAND:
             yield key.removeprefix("."), path

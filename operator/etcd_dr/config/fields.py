@@ -58,7 +58,6 @@ def _check_cluster_name(text: str) -> str:
 
 
 def check_time_zone(text: str) -> str:
-    """Validate and return a time zone name, or raise ValueError with a suggestion."""
     text = text.strip()
     try:
         ZoneInfo(text)
@@ -84,7 +83,6 @@ class EnvironmentString(str):
 
 
 def _parse_path(value: object, info: ValidationInfo) -> object:
-    """Parse a path, using the configuration file's directory from `info.context` to resolve relative paths."""
     if not isinstance(value, str):
         return value
     is_from_file = not isinstance(value, EnvironmentString)

@@ -70,10 +70,7 @@ class ChartSecrets:
 
 
 def find_chart_values(document: Mapping[str, Any]) -> Mapping[str, Any] | None:
-    """Return the etcd-dr chart's values, or None if the document is a plain configuration file.
-
-    The values can be at the top level or nested in the values of a parent chart.
-    """
+    """Return the chart's values, which may be nested in a parent chart's, or None for a plain configuration file."""
     if "clusters" in document or "stores" in document:
         return None
     for values in (document, document.get(_CHART_NAME)):
@@ -91,7 +88,6 @@ def _has_chart_config(values: object) -> bool:
 def read_chart_values(
     values: Mapping[str, Any], environment: Mapping[str, str], *, file: str
 ) -> tuple[dict[str, Any], ChartSecrets]:
-    """Return the configuration as it applies outside the pod, and the Secrets that it depends on."""
     config: dict[str, Any] = values["config"]
     pod_environment = dict(_pod_variables(values))
     for etcd in _sections(config.get("clusters"), "etcd"):
@@ -115,7 +111,6 @@ def read_chart_values(
 
 
 def has_aws_credentials(environment: Mapping[str, str]) -> bool:
-    """Return whether the environment or the user's AWS files provide credentials."""
     if any(environment.get(name) for name in _CREDENTIAL_VARIABLES):
         return True
     home = environment.get("HOME")

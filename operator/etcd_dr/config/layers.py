@@ -59,7 +59,6 @@ _BOOLEANS = {"1": True, "t": True, "true": True, "0": False, "f": False, "false"
 
 _Section = TypeVar("_Section", bound=BaseModel)
 SpecifiedOptions = Mapping[str, Any]
-"""The command-line options that the user specified, keyed by option name."""
 Layer = Mapping[str, Any]
 """The connection settings from one source, keyed by the names that flags and etcdctl's variables share."""
 ETCDCTL_FIELDS = ("endpoints", "cacert", "cert", "key", "insecure_skip_tls_verify", "dial_timeout", "command_timeout")
@@ -71,15 +70,13 @@ _UNSUPPORTED_VARIABLE = re.compile(
 )
 """Matches unsupported etcdctl variables that could affect which cluster is contacted."""
 _TALOS_OPTIONS = {"talosconfig": "config_file", "context": "context", "nodes": "nodes"}
-"""Maps each Talos command-line option to its key in `TalosSection`."""
 _PODS_OPTIONS = {"statefulset": "statefulset", "pods_kubeconfig": "kubeconfig", "pods_context": "context"}
 
 
 def resolve_target(config: Config | None, options: SpecifiedOptions, environment: Mapping[str, str]) -> Target:
-    """Return the settings of the cluster that a command operates on.
+    """Return the cluster's settings.
 
-    `config` is None if there is no configuration file. Raises UsageError for invalid flags, and ConfigError for other
-    invalid settings.
+    Raises UsageError for invalid flags, and ConfigError for other invalid settings.
     """
     flags = _parse_flags(options)
     name = options.get("cluster") or environment.get(CLUSTER_VARIABLE, "").strip(STRAY_CHARACTERS) or None
@@ -127,7 +124,6 @@ def resolve_target(config: Config | None, options: SpecifiedOptions, environment
 
 
 def resolve_all(config: Config) -> tuple[Target, ...]:
-    """Return a target for each configured cluster."""
     return tuple(_build_cluster_target(config, cluster) for cluster in config.clusters)
 
 
@@ -137,10 +133,9 @@ def _read_pods_variables(environment: Mapping[str, str]) -> dict[str, str]:
 
 
 def _select_cluster(config: Config, name: str | None, *, may_be_unknown: bool) -> Target:
-    """Return the target for the named cluster, or for the only cluster if `name` is None.
+    """Return the named or only cluster.
 
-    If no cluster matches, the target has only the global settings. This is allowed if `may_be_unknown` is true or the
-    file has no clusters. Otherwise, UsageError is raised.
+    If `may_be_unknown` is set, an unknown cluster gets just the global settings.
     """
     names = [cluster.name for cluster in config.clusters]
     if name is None and len(names) > 1:
@@ -162,10 +157,6 @@ def _select_cluster(config: Config, name: str | None, *, may_be_unknown: bool) -
 
 
 def _select_cluster_by_statefulset(config: Config, name: str | None, statefulset: str) -> Target:
-    """Return the target for the named cluster, or else for the cluster that uses the StatefulSet.
-
-    If no cluster matches, the target has only the global settings.
-    """
     matching_names = [
         cluster.name
         for cluster in config.clusters
@@ -212,10 +203,6 @@ def _shared_fields(section: Config | ClusterSection) -> dict[str, Any]:
 
 
 def _with_pods(target: Target, pods: Layer, options: SpecifiedOptions) -> Target:
-    """Apply the StatefulSet settings from flags and environment variables.
-
-    Raises UsageError or ConfigError if the settings are invalid or conflict with the configured platform.
-    """
     control_plane = target.control_plane
     flags = [f"--{option.replace('_', '-')}" for option in _PODS_OPTIONS if option in options]
     configured = control_plane.active_pods if control_plane is not None else None
@@ -260,7 +247,6 @@ def _with_pods(target: Target, pods: Layer, options: SpecifiedOptions) -> Target
 
 
 def _attach_statefulset(target: Target) -> Target:
-    """Attach the StatefulSet to the etcd connection settings if the cluster runs in a StatefulSet."""
     if target.control_plane is None or (pods := target.control_plane.active_pods) is None:
         return target
     settings = target.etcd.model_dump(exclude_unset=True) if target.etcd is not None else {}
@@ -290,7 +276,6 @@ _PARSERS: Mapping[str, Callable[[Any], object]] = {
 
 
 def _parse_flags(options: SpecifiedOptions) -> Layer:
-    """Return the etcd connection settings from the command line, or raise UsageError if a flag is invalid."""
     layer = {}
     if "password_file" in options:
         layer["password_file"] = options["password_file"]
@@ -309,10 +294,6 @@ def _parse_flags(options: SpecifiedOptions) -> Layer:
 
 
 def _read_etcdctl_variables(environment: Mapping[str, str]) -> Layer:
-    """Return the connection settings from etcdctl's environment variables.
-
-    Raises ConfigError if the variables are invalid or conflict with each other.
-    """
     credentials = environment.get("ETCDCTL_USER", "").strip("\r\n")
     # Quotes remain if the variable comes from an environment file that was not read by a shell.
     if credentials[:1] in ("'", '"') and credentials[:1] == credentials[-1:]:
@@ -335,7 +316,6 @@ def _read_etcdctl_variables(environment: Mapping[str, str]) -> Layer:
 
 
 def _read_etcdctl_variable(name: str, environment: Mapping[str, str]) -> Any:
-    """Return the parsed value of the etcdctl variable for an option, or None if it is unset or empty."""
     variable = f"ETCDCTL_{name.upper()}"
     text = environment.get(variable, "").strip(STRAY_CHARACTERS)
     return _parse_setting(name, text, ConfigError, variable) if text else None
@@ -349,7 +329,6 @@ def _parse_setting(name: str, text: Any, error_type: type[ConfigError | UsageErr
 
 
 def _with_etcdctl_settings(target: Target, flags: Layer, environment: Mapping[str, str]) -> Target:
-    """Configure the connection from flags and etcdctl's variables. Each flag overrides the matching variable."""
     variables = _read_etcdctl_variables(environment)
     settings = {**variables, **flags}
     user = variables.get("username")
@@ -380,10 +359,7 @@ def _with_etcdctl_settings(target: Target, flags: Layer, environment: Mapping[st
 def _with_flag_overrides(
     target: Target, flags: Layer, environment: Mapping[str, str], *, by_command_line: bool
 ) -> Target:
-    """Apply the flags to the configured connection, ignoring etcdctl's variables.
-
-    Adds notes about the ignored variables and about settings that may belong to another cluster.
-    """
+    """Apply the flags to the configured connection, ignoring etcdctl's variables."""
     configured = target.etcd
     target = _with_etcd(target, flags, UsageError("", subject="the command line"))
     etcd = target.etcd
@@ -419,7 +395,6 @@ def _with_flag_overrides(
 
 
 def _is_unset_or_redundant(name: str, environment: Mapping[str, str], etcd: EtcdSection | None) -> bool:
-    """Return whether the etcdctl variable for an option is unset or agrees with the effective settings."""
     try:
         value = _read_etcdctl_variable(name, environment)
     except ConfigError:
@@ -437,7 +412,6 @@ def _format_variable_names(names: Iterable[str]) -> str:
 
 
 def _resolve_discovery(layer: Layer, flags: Layer) -> SrvDiscovery | None:
-    """Return the DNS discovery settings, or None if no domain is set or --endpoints overrides it."""
     if "endpoints" in flags or not layer.get("discovery_srv"):
         return None
     allows_insecure = layer.get("insecure_discovery") is not False
@@ -445,10 +419,6 @@ def _resolve_discovery(layer: Layer, flags: Layer) -> SrvDiscovery | None:
 
 
 def _with_etcd(target: Target, layer: Layer, error_template: ConfigError | UsageError) -> Target:
-    """Apply a layer to the etcd connection settings.
-
-    If the target has no connection and the layer has no endpoints, only the health check timeout is updated.
-    """
     if not layer:
         return target
     if "command_timeout" in layer or "dial_timeout" in layer:
@@ -477,7 +447,6 @@ def _with_etcd(target: Target, layer: Layer, error_template: ConfigError | Usage
 
 
 def _with_talos(target: Target, overrides: Mapping[str, object], flags: Layer) -> Target:
-    """Apply the Talos options and the timeout flags, or raise UsageError if they are invalid."""
     talos = target.talos
     if talos is None or overrides:
         configured = talos.model_dump(exclude_unset=True) if talos is not None else {}
@@ -501,10 +470,7 @@ def _validate_section(
 
 
 def _with_timeout(section: _Section, key: str, layer: Layer) -> _Section:
-    """Return the section with its timeout field `key` updated from the layer.
-
-    The new timeout is at least the dial timeout, because a request may have to connect first.
-    """
+    """Update the timeout `key` to at least the dial timeout, because a request may have to connect first."""
     if "command_timeout" not in layer and "dial_timeout" not in layer:
         return section
     timeout = layer.get("command_timeout", getattr(section, key))
@@ -512,7 +478,6 @@ def _with_timeout(section: _Section, key: str, layer: Layer) -> _Section:
 
 
 def _tls_warnings(target: Target, flags: Layer) -> Iterator[str]:
-    """Yield a warning if TLS verification is disabled, or if the flag that disables it has no effect."""
     if target.etcd is not None and target.etcd.skips_tls_verification:
         if target.etcd.username is None:
             yield "TLS certificate verification is disabled, so any server can impersonate a member"
@@ -530,7 +495,6 @@ def _tls_warnings(target: Target, flags: Layer) -> Iterator[str]:
 def _with_store(
     target: Target, config: Config | None, options: SpecifiedOptions, environment: Mapping[str, str]
 ) -> Target:
-    """Select the store from --store or `ETCD_DR_STORE`, if either is set."""
     variable = environment.get(STORE_VARIABLE, "")
     text = options.get("store")
     source = "--store"
@@ -565,7 +529,6 @@ def _with_credentials_check(target: Target, config: Config | None, environment: 
 
 
 def _with_ssh(target: Target, options: SpecifiedOptions) -> Target:
-    """Return the target with the --ssh-* flags, which override the configured nodes. Raises UsageError."""
     if not options.keys() & {"ssh_node", "ssh_user", "ssh_option"}:
         return target
     control_plane = target.control_plane
@@ -591,7 +554,6 @@ def _with_ssh(target: Target, options: SpecifiedOptions) -> Target:
 
 
 def _parse_ssh_nodes(values: Iterable[str]) -> tuple[NodeSection, ...]:
-    """Return the nodes of --ssh-node [NAME=]ADDRESS. A name that is not specified is empty. Raises UsageError."""
     nodes: list[NodeSection] = []
     for text in (
         part.strip(STRAY_CHARACTERS) for value in values for part in value.split(",") if part.strip(STRAY_CHARACTERS)
@@ -617,13 +579,11 @@ def _parse_ssh_nodes(values: Iterable[str]) -> tuple[NodeSection, ...]:
 
 
 def _resolve_unnamed_node(node: NodeSection, configured: Iterable[NodeSection]) -> NodeSection:
-    """Return the configured node with this address or name, or else the node named after its address."""
     default = node.model_copy(update={"name": node_name(node.address or "")})
     return next((other for other in configured if node.address in (other.address, other.name)), default)
 
 
 def _with_keys(target: Target, options: SpecifiedOptions) -> Target:
-    """Apply the encryption and signing options from the command line."""
     if options.keys() & {"recipient", "recipients_file", "identity", "no_encryption"}:
         target = target.replace(encryption=_override_encryption(target.encryption, options))
     if options.keys() & {"signer", "signing_key"}:
@@ -632,7 +592,6 @@ def _with_keys(target: Target, options: SpecifiedOptions) -> Target:
 
 
 def resolve_encryption(config: Config | None, options: SpecifiedOptions) -> EncryptionSection:
-    """Return the encryption settings without selecting a cluster, for example to read a local file."""
     _parse_flags(options)  # Report invalid connection flags even though they are unused here.
     return _override_encryption(config.encryption if config is not None else EncryptionSection(), options)
 
@@ -662,7 +621,6 @@ def _override_encryption(section: EncryptionSection, options: SpecifiedOptions) 
 
 
 def _trust_overrides(options: SpecifiedOptions) -> dict[str, object]:
-    """Return the `TrustSection` fields that --signing-key and --signer override."""
     changes: dict[str, object] = {}
     if (key := options.get("signing_key")) is not None:
         if not key.exists():  # Only the flag is checked, because a configured key may be on another machine.

@@ -54,10 +54,9 @@ def load_config(path: Path, environment: Mapping[str, str]) -> Config:
 
 
 def parse_config(text: str, environment: Mapping[str, str], *, subject: str, directory: Path | None = None) -> Config:
-    """Parse a YAML configuration and apply the environment overrides.
+    """Parse a configuration and apply the environment overrides. Raises ConfigError.
 
-    `subject` identifies the source in error messages. Relative paths are resolved against `directory`, which defaults
-    to the working directory. Raises ConfigError if the configuration is invalid.
+    `subject` identifies the source in errors. Relative paths are resolved against `directory`.
     """
     try:
         document = read_yaml(text) or {}
@@ -92,9 +91,9 @@ def _describe_errors(errors: Sequence[str]) -> str:
 
 
 def apply_environment(document: dict[str, Any], environment: Mapping[str, str]) -> list[str]:
-    """Apply the environment overrides to `document` in place, and return the names of the applied variables.
+    """Override `document` in place, and return the names of the applied variables.
 
-    Raises ConfigError if a variable does not match a configuration key.
+    Raises ConfigError for unknown keys.
     """
     overrides = []
     for name in sorted(environment, key=lambda name: [int(part) if part.isdigit() else 0 for part in name.split("__")]):
@@ -114,7 +113,6 @@ def apply_environment(document: dict[str, Any], environment: Mapping[str, str]) 
 
 
 def find_overriding_variable(environment: Mapping[str, str], path: Sequence[str]) -> str | None:
-    """Return the environment variable that overrides the field at `path` or one of its parents, or None."""
     names = [
         ENVIRONMENT_PREFIX + "__".join(map(_to_variable_segment, path[:length])).upper()
         for length in range(len(path), 0, -1)
@@ -152,7 +150,6 @@ def _assign(document: dict[str, Any], path: list[str], *, value: object, name: s
 
 
 def _descend(container: object, part: str, *, name: str, child_type: type[list[Any] | dict[str, Any]]) -> object:
-    """Return the child of a list or mapping, creating an empty child if necessary."""
     if isinstance(container, list):
         if part == str(len(container)) and (not container or not isinstance(container[0], dict)):
             container.append(child_type())

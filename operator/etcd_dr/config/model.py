@@ -234,7 +234,6 @@ class ToolsSection(Section):
 
 
 def _make_splitter(separator: re.Pattern[str]) -> Callable[[object], object]:
-    """Return a validator that splits a string into a tuple of non-empty entries."""
 
     def split(value: object) -> object:
         return tuple(filter(None, map(str.strip, separator.split(value)))) if isinstance(value, str) else value
@@ -357,7 +356,6 @@ class Config(Section):
 
     @property
     def chart_secrets(self) -> ChartSecrets | None:
-        """The Secrets that the configuration depends on, if it was read from Helm values."""
         return self._chart_secrets
 
     def model_post_init(self, context: object) -> None:

@@ -53,7 +53,6 @@ _KEY_SYNONYMS = {
 
 
 def explain_config_errors(error: ValidationError, document: object) -> list[str]:
-    """Return a one-line message for each validation error in the document."""
     errors = list(describe_validation_errors(error))
     missing = [key_path for key_path, message in errors if message == MISSING]
     empty = _find_empty_keys(error)
@@ -64,7 +63,6 @@ def explain_config_errors(error: ValidationError, document: object) -> list[str]
 
 
 def _find_empty_keys(error: ValidationError) -> set[str]:
-    """Return the paths of the known keys that require a value and have none."""
     return {
         ".".join(map(str, item["loc"]))
         for item in error.errors()
@@ -73,7 +71,6 @@ def _find_empty_keys(error: ValidationError) -> set[str]:
 
 
 def _format_error(key_path: str, message: str, document: object, *, missing: Sequence[str], is_empty: bool) -> str:
-    """Format an error with its key path and a suggestion. List entries are identified by name if possible."""
     parts = key_path.split(".") if key_path else []
     display_parts = []
     for part in parts:
@@ -102,10 +99,6 @@ def _get_child(document: object, part: str) -> object:
 
 
 def _suggest_key(parts: Sequence[str], missing: Sequence[str]) -> str:
-    """Return a suggestion for an unknown key, or an empty string if no key is similar.
-
-    `missing` lists the paths of missing required keys. Those in the same section are suggested as a last resort.
-    """
     section, _ = _section_at(parts[:-1])
     if section is None:
         return ""
@@ -195,7 +188,6 @@ def _validation_errors(section: type[BaseModel], name: str, value: object) -> li
 
 
 def _corrections(section: type[BaseModel], name: str, value: object) -> list[str]:
-    """Validate a value for one field, and return the error messages that suggest a correction."""
     try:
         section.model_validate({name: value}, context={CONFIG_DIRECTORY: None})
     except ValidationError as error:
@@ -238,7 +230,6 @@ def _dump_inline(value: object) -> str:
 
 
 def _suggest_store(key_prefix: str, text: str) -> str:
-    """Suggest the store section that is equivalent to a store URL."""
     try:
         store = parse_store_url(text)
     except ValueError as error:

@@ -78,9 +78,7 @@ class Target:
     This is ignored if `store` contains clusters itself.
     """
     notes: tuple[str, ...] = ()
-    """Notes for the user about how the store was selected."""
     etcd_notes: tuple[str, ...] = ()
-    """Notes for the user about the etcd connection settings."""
     schedule: ScheduleSection | None = None
     snapshot: SnapshotSection = field(default_factory=SnapshotSection.model_construct)
     retention: RetentionSection = field(default_factory=RetentionSection.model_construct)
@@ -119,7 +117,6 @@ class Target:
 
     @property
     def has_encryption_keys(self) -> bool:
-        """Whether any age identity or recipient is configured."""
         encryption = self.encryption
         return bool(encryption.identity_files or encryption.recipients or encryption.recipients_files)
 
@@ -135,12 +132,10 @@ class Target:
 
     @property
     def has_members(self) -> bool:
-        """Whether a connection to the members is configured, either directly or through Talos."""
         return self.etcd is not None or self.talos is not None
 
     @property
     def describes_cluster(self) -> bool:
-        """Whether the settings specify members, nodes or external backups."""
         return self.has_members or any(part is not None for part in (self.discovery, self.control_plane, self.watch))
 
     @property
@@ -194,7 +189,6 @@ class Target:
             )
 
     def require_etcd(self) -> EtcdSection:
-        """Return the etcd connection settings, or raise ConfigError if they are missing."""
         if self.etcd is None and self.etcd_error is not None:
             raise self.etcd_error
         return _require(
@@ -217,7 +211,6 @@ class Target:
         return "etcd" if self.talos is None else "talos"
 
     def require_talos(self) -> TalosSection:
-        """Return the Talos connection settings, or raise ConfigError if they are missing."""
         return _require(
             self.talos,
             "no connection to the Talos nodes is configured",
@@ -226,7 +219,6 @@ class Target:
         )
 
     def require_store(self) -> StoreSection:
-        """Return the store settings, or raise ConfigError if they are missing."""
         return _require(
             self.store,
             "no store is configured",
@@ -235,7 +227,6 @@ class Target:
         )
 
     def require_control_plane(self) -> ControlPlaneSection:
-        """Return the node access settings, or raise ConfigError if they are missing."""
         return _require(
             self.control_plane,
             "the nodes that run etcd are not configured",
@@ -245,10 +236,6 @@ class Target:
         )
 
     def require_recipients(self) -> EncryptionSection:
-        """Return the encryption settings for new snapshots.
-
-        Raises ConfigError if encryption is enabled without a recipient.
-        """
         encryption = self.encryption
         if encryption.enabled and not (encryption.recipients or encryption.recipients_files):
             raise ConfigError(

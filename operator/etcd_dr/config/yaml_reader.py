@@ -70,10 +70,6 @@ for _kind in ("timestamp", "value"):
 
 
 def _clean_text(text: str) -> str:
-    """Remove invisible characters, code fences and trailing whitespace.
-
-    Raises ValueError if the text uses typographic quotes as YAML quotes.
-    """
     text = _FENCE.sub("", _TABS.sub(lambda match: "" if match["end"] else " ", text.translate(_INVISIBLE)))
     text = text.rstrip("\0\x1a") or text  # A file that has only NUL bytes must not be treated as empty.
     if quote := _TYPOGRAPHIC_QUOTE.search(text):

@@ -17,9 +17,7 @@ ExactTimestamp = Annotated[datetime, PlainSerializer(format_rfc3339_exact)]
 Number = int | float
 """A number that keeps its type. A `float` field would serialize the integer 5 as 5.0."""
 Seconds = Annotated[Number, PlainSerializer(lambda seconds: round(seconds, 3))]
-"""A number of seconds, rounded to the millisecond."""
 Duration = Annotated[timedelta, PlainSerializer(lambda duration: round(duration.total_seconds(), 3))]
-"""Serialized as a number of seconds, rounded to the millisecond."""
 EtcdId = Annotated[int, PlainSerializer(format_etcd_id)]
 """A member or cluster ID. It is serialized in hexadecimal, because JSON numbers lose precision above 2^53."""
 
@@ -31,5 +29,4 @@ class JsonDocument(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid", defer_build=True)
 
     def to_dict(self) -> dict[str, Any]:
-        """Return the document as plain values that can be written as JSON or YAML."""
         return self.model_dump(mode="json", by_alias=True)

@@ -9,8 +9,6 @@ from etcd_dr.domain.changes.change_log import RecoveryWindow
 
 
 class TimeRangeDocument(JsonDocument):
-    """A period of time, such as a gap in the change log."""
-
     since: Timestamp
     until: Timestamp
 

@@ -10,8 +10,6 @@ from etcd_dr.documents.base import JsonDocument, Timestamp
 
 
 class ConfiguredClusterDocument(JsonDocument):
-    """A human-readable summary of one cluster's configuration."""
-
     cluster: str
     reached_at: str
     store: str
@@ -24,24 +22,18 @@ class ConfiguredClusterDocument(JsonDocument):
 
 
 class TrustCheckDocument(JsonDocument):
-    """The trusted signers, and any problem with the signing configuration."""
-
     signers: list[str]
     missing: str
     next_step: str
 
 
 class CheckedStoreDocument(JsonDocument):
-    """The result of probing the store that was specified with `--store`."""
-
     url: str
     seen: str
     advice: str
 
 
 class ConfigCheckDocument(JsonDocument):
-    """The output of `etcd-dr config check`."""
-
     clusters: list[ConfiguredClusterDocument]
     stores: list[str]
     warnings: list[str]
@@ -50,8 +42,6 @@ class ConfigCheckDocument(JsonDocument):
 
 
 class SettingDocument(JsonDocument):
-    """A configuration setting and the source of its value."""
-
     key: str
     value: Any
     source: str = Field(serialization_alias="from")

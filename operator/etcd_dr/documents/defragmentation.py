@@ -41,8 +41,6 @@ class DefragmentationDocument(JsonDocument):
 
 
 class PlannedDefragmentationDocument(JsonDocument):
-    """One member's entry in a defragmentation plan."""
-
     member: str
     member_id: EtcdId
     endpoint: str
@@ -65,8 +63,6 @@ class PlannedDefragmentationDocument(JsonDocument):
 
 
 class DefragmentationBlockerDocument(JsonDocument):
-    """A condition that prevents defragmentation."""
-
     reason: DefragmentationBlockReason
     summary: str
     next_step: str
@@ -77,8 +73,6 @@ class DefragmentationBlockerDocument(JsonDocument):
 
 
 class SpaceAlarmDocument(JsonDocument):
-    """An active NOSPACE alarm."""
-
     kind: str
     members: tuple[str, ...]
     summary: str

@@ -31,8 +31,6 @@ class LegacyFindingDocument(FindingDocument):
 
 
 class TalosNodeDocument(JsonDocument):
-    """The state of a Talos node and its etcd service."""
-
     address: str
     answers: bool
     version: str | None
@@ -99,8 +97,6 @@ class HostNodeDocument(JsonDocument):
 
 
 class DoctorDocument(JsonDocument):
-    """The output of `etcd-dr doctor`."""
-
     version: int = 1
     cluster: str
     platform: str

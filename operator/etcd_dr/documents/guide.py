@@ -6,8 +6,6 @@ from etcd_dr.documents.base import JsonDocument
 
 
 class VersionDocument(JsonDocument):
-    """The output of `etcd-dr version`."""
-
     version: str
     python: str
     platform: str
@@ -15,8 +13,6 @@ class VersionDocument(JsonDocument):
 
 
 class ManualEntryDocument(JsonDocument):
-    """An entry in a list of manual pages."""
-
     name: str
     title: str
 

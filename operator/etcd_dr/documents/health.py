@@ -14,8 +14,6 @@ from etcd_dr.domain.members.quorum import Quorum, QuorumVerdict
 
 
 class QuorumDocument(JsonDocument):
-    """The cluster's quorum status and the member counts that it is based on."""
-
     verdict: QuorumVerdict
     reason: str
     voters: int | None
@@ -104,8 +102,6 @@ class MemberHealthDocument(JsonDocument):
 
 
 class CertificateDocument(JsonDocument):
-    """A TLS certificate that a health check inspected."""
-
     role: CertificateRole
     subject: str
     issuer: str
@@ -132,8 +128,6 @@ class CertificateDocument(JsonDocument):
 
 
 class MemberListDocument(JsonDocument):
-    """The output of `etcd-dr members`."""
-
     cluster: str
     cluster_id: EtcdId | None
     members: list[MemberHealthDocument]
@@ -148,8 +142,6 @@ class MemberListDocument(JsonDocument):
 
 
 class HealthDocument(JsonDocument):
-    """The output of `etcd-dr health`."""
-
     version: int = 1
     cluster: str
     cluster_id: EtcdId | None

@@ -23,8 +23,6 @@ class RequiredFileDocument(JsonDocument):
 
 
 class CreatedKitDocument(JsonDocument):
-    """The output of `etcd-dr kit create`."""
-
     cluster: str
     directory: str
     files: list[str]
@@ -49,8 +47,6 @@ class CreatedKitDocument(JsonDocument):
 
 
 class KitCheckDocument(JsonDocument):
-    """The result of one check of a break-glass kit."""
-
     name: str
     result: KitResult
     detail: str
@@ -62,8 +58,6 @@ class KitCheckDocument(JsonDocument):
 
 
 class KitCheckReportDocument(JsonDocument):
-    """The output of `etcd-dr kit check`."""
-
     directory: str
     result: KitResult
     checks: list[KitCheckDocument]

@@ -9,8 +9,6 @@ from etcd_dr.domain.readiness.kit import KitArchive, KitFacts
 
 
 class KitArchiveDocument(JsonDocument):
-    """The etcd-dr release archive that is included in a kit."""
-
     name: str
     unpacked_bytes: int
 

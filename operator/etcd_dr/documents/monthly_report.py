@@ -38,8 +38,6 @@ class RemovalCountDocument(JsonDocument):
 
 
 class ExcludedSnapshotDocument(JsonDocument):
-    """A snapshot that does not count as a usable backup, with the reason."""
-
     snapshot_id: str
     text: str
 
@@ -49,22 +47,16 @@ class ExcludedSnapshotDocument(JsonDocument):
 
 
 class SignerCountDocument(JsonDocument):
-    """The number of snapshots signed by one signer."""
-
     signer: str
     count: int
 
 
 class PlatformCountDocument(JsonDocument):
-    """The number of snapshots from one platform or backup tool."""
-
     platform: str
     count: int
 
 
 class DailySnapshotsDocument(JsonDocument):
-    """The number of snapshots taken on one day, and how many of them are verified."""
-
     begin: Timestamp
     taken: int
     proven: int
@@ -75,8 +67,6 @@ class DailySnapshotsDocument(JsonDocument):
 
 
 class MonthlySnapshotsDocument(JsonDocument):
-    """Statistics for the snapshots taken during the month."""
-
     taken: int
     kept: int
     encrypted: int
@@ -113,8 +103,6 @@ class MonthlySnapshotsDocument(JsonDocument):
 
 
 class MonthlyDrillDocument(JsonDocument):
-    """A restore drill that ran during the month."""
-
     at: Timestamp
     snapshot: str
     result: VerificationResult
@@ -148,8 +136,6 @@ class CoverageGapDocument(JsonDocument):
 
 
 class MonthlyRpoDocument(JsonDocument):
-    """Compliance with the recovery point objective (RPO) during the month."""
-
     objective_seconds: Duration | None
     gap_limit_seconds: Duration
     kept_share: Ratio | None
@@ -198,8 +184,6 @@ class MonthlyRtoDocument(JsonDocument):
 
 
 class ReportOriginDocument(JsonDocument):
-    """Metadata about when and how a report was created."""
-
     at: Timestamp
     by: str
     tool_version: str
@@ -220,8 +204,6 @@ class ReportOriginDocument(JsonDocument):
 
 
 class ReportSignerDocument(JsonDocument):
-    """The name and public key of a report's signer."""
-
     name: str
     key: str
     fingerprint: str
@@ -232,14 +214,10 @@ class ReportSignerDocument(JsonDocument):
 
 
 class ReportFileSignerDocument(ReportSignerDocument):
-    """The signer as listed in the report file, including the SSH signature namespace."""
-
     namespace: str = REPORT_SIGNATURE_NAMESPACE
 
 
 class MonthlyReportDocument(JsonDocument):
-    """The JSON file of one cluster's monthly report."""
-
     version: int = 1
     cluster: str
     month: str
@@ -283,8 +261,6 @@ class MonthlyReportDocument(JsonDocument):
 
 
 class WrittenReportDocument(JsonDocument):
-    """A report's verdict and the files that the report was written to."""
-
     cluster: str
     answer: ReportVerdict
     summary: str
@@ -298,8 +274,6 @@ class WrittenReportDocument(JsonDocument):
 
 
 class FailedReportDocument(JsonDocument):
-    """The error that prevented a cluster's report from being created."""
-
     cluster: str
     code: str
     message: str

@@ -12,8 +12,6 @@ _Status = Literal["test", "firing", "resolved"]
 
 
 class WebhookConditionDocument(JsonDocument):
-    """A condition that was raised, is still firing, or was resolved."""
-
     status: ConditionChange
     code: str
     severity: Severity

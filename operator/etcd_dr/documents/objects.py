@@ -13,8 +13,6 @@ from etcd_dr.domain.objects.stored import StoredObject
 
 
 class ObjectCountDocument(JsonDocument):
-    """The number of objects of one kind in one namespace."""
-
     namespace: str | None
     kind: str | None
     group: str | None
@@ -23,8 +21,6 @@ class ObjectCountDocument(JsonDocument):
 
 
 class ListedObjectDocument(JsonDocument):
-    """An existing or recently deleted Kubernetes object."""
-
     namespace: str | None
     kind: str
     name: str
@@ -39,8 +35,6 @@ class ListedObjectDocument(JsonDocument):
 
 
 class ObjectListDocument(JsonDocument):
-    """The output of `etcd-dr objects list`."""
-
     source: str
     taken_at: Timestamp | None
     revision: int
@@ -49,8 +43,6 @@ class ObjectListDocument(JsonDocument):
 
 
 class LoggedDeletionDocument(JsonDocument):
-    """A deletion that was found by searching the change log."""
-
     namespace: str | None
     resource: str
     name: str
@@ -61,8 +53,6 @@ class LoggedDeletionDocument(JsonDocument):
 
 
 class UnrecordedPeriodDocument(JsonDocument):
-    """A period that the change log does not cover."""
-
     since: Timestamp
     until: Timestamp
 
@@ -78,16 +68,12 @@ class DeletionListDocument(JsonDocument):
 
 
 class FieldChangeDocument(JsonDocument):
-    """The previous and current values of an object's field."""
-
     path: str
     then: Any
     now: Any
 
 
 class ChangedObjectDocument(JsonDocument):
-    """The differences between a stored object and its live counterpart."""
-
     namespace: str | None
     kind: str | None
     name: str | None
@@ -97,8 +83,6 @@ class ChangedObjectDocument(JsonDocument):
 
 
 class ObjectDiffDocument(JsonDocument):
-    """The output of `etcd-dr objects diff`."""
-
     # By default, pydantic would replace an infinite field value with null.
     model_config = ConfigDict(ser_json_inf_nan="constants")
 
@@ -109,8 +93,6 @@ class ObjectDiffDocument(JsonDocument):
 
 
 class ObjectVersionDocument(JsonDocument):
-    """A write or deletion in an object's history."""
-
     revision: int | None
     at: Timestamp | None
     is_deletion: bool
@@ -121,8 +103,6 @@ class ObjectVersionDocument(JsonDocument):
 
 
 class ObjectHistoryDocument(JsonDocument):
-    """The output of `etcd-dr objects history`."""
-
     object: str
     namespace: str | None
     versions: list[ObjectVersionDocument]
@@ -136,8 +116,6 @@ class _ObjectReferenceDocument(JsonDocument):
 
 
 class PlannedObjectDocument(_ObjectReferenceDocument):
-    """The action that a restore plans to take for one object."""
-
     action: ObjectAction
     reason: str | None
     needs: RestoreApproval | None
@@ -159,8 +137,6 @@ class PlannedObjectDocument(_ObjectReferenceDocument):
 
 
 class RestoredObjectDocument(_ObjectReferenceDocument):
-    """The result of restoring one object."""
-
     outcome: ObjectOutcome
     detail: str | None
     uid: str | None
@@ -184,8 +160,6 @@ class RestoredObjectDocument(_ObjectReferenceDocument):
 
 
 class OmittedObjectDocument(_ObjectReferenceDocument):
-    """An object that was not restored, with the reason and a suggested next step."""
-
     reason: str | None
     needs: RestoreApproval | None = None
     command: str | None = None
@@ -214,8 +188,6 @@ class OmittedObjectDocument(_ObjectReferenceDocument):
 
 
 class ObjectRestoreDocument(JsonDocument):
-    """The output of `etcd-dr objects restore`."""
-
     source: str
     plan: list[PlannedObjectDocument]
     results: list[RestoredObjectDocument]

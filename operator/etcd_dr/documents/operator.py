@@ -17,8 +17,6 @@ from etcd_dr.errors import EtcdDrError
 
 
 class DeliveryResultDocument(JsonDocument):
-    """The result of sending a test notification to one receiver."""
-
     name: str
     format: str
     is_delivered: bool
@@ -39,14 +37,10 @@ class DeliveryResultDocument(JsonDocument):
 
 
 class NotifyTestDocument(JsonDocument):
-    """The output of `etcd-dr notify test`."""
-
     receivers: list[DeliveryResultDocument]
 
 
 class RequestedSnapshotDocument(JsonDocument):
-    """The snapshot that the operator took in response to a request."""
-
     id: str
     taken_at: Timestamp
     revision: int
@@ -71,8 +65,6 @@ class RequestedSnapshotDocument(JsonDocument):
 
 
 class RequestedDrillCheckDocument(JsonDocument):
-    """The result of one check in a requested drill."""
-
     name: str
     result: str
     detail: str
@@ -83,8 +75,6 @@ class RequestedDrillCheckDocument(JsonDocument):
 
 
 class RequestedDrillDocument(JsonDocument):
-    """The result of the drill that the operator ran in response to a request."""
-
     snapshot_id: str
     result: str
     rto_seconds: Seconds | None

@@ -22,12 +22,9 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.snapshots.verification import Verification, VerificationLevel
 
 Ratio = Annotated[Number, PlainSerializer(lambda ratio: round(ratio, 6))]
-"""A ratio, rounded to six decimal places."""
 
 
 class RpoStatusDocument(JsonDocument):
-    """The current status of the recovery point objective (RPO)."""
-
     status: ObjectiveStatus
     reason: str
     next_step: str
@@ -60,8 +57,6 @@ class RpoStatusDocument(JsonDocument):
 
 
 class RtoStatusDocument(JsonDocument):
-    """The current status of the recovery time objective (RTO)."""
-
     status: ObjectiveStatus
     reason: str
     next_step: str
@@ -90,8 +85,6 @@ class RtoStatusDocument(JsonDocument):
 
 
 class RpoHistoryDocument(JsonDocument):
-    """RPO compliance and the remaining error budget for a time window."""
-
     since: ExactTimestamp
     until: ExactTimestamp
     kept_share: Ratio | None
@@ -124,8 +117,6 @@ class RpoHistoryDocument(JsonDocument):
 
 
 class ObjectivesDocument(JsonDocument):
-    """The output of `etcd-dr objectives`."""
-
     version: int = 1
     cluster: str
     judged_at: ExactTimestamp
@@ -151,8 +142,6 @@ class ObjectivesDocument(JsonDocument):
 
 
 class RecoveryEstimateDocument(JsonDocument):
-    """The estimated duration of a recovery."""
-
     seconds: Seconds
     restore_seconds: Seconds
     nodes_seconds: Seconds
@@ -173,8 +162,6 @@ class RecoveryEstimateDocument(JsonDocument):
 
 
 class ReadinessReasonDocument(JsonDocument):
-    """One of the reasons for a readiness verdict."""
-
     code: str
     weight: ReadinessSeverity
     summary: str
@@ -186,8 +173,6 @@ class ReadinessReasonDocument(JsonDocument):
 
 
 class ReadinessDocument(JsonDocument):
-    """The output of `etcd-dr readiness`."""
-
     version: int = 1
     cluster: str
     recoverable: ReadinessVerdict

@@ -30,8 +30,6 @@ from etcd_dr.domain.recovery.status import RecoveryStatus, StepStatus
 
 
 class AssessedMemberDocument(JsonDocument):
-    """The state of one etcd member, with the supporting evidence."""
-
     name: str
     node: str
     id: EtcdId | None
@@ -116,8 +114,6 @@ class DataHistoryDocument(JsonDocument):
 
 
 class CandidateDocument(JsonDocument):
-    """A recovery method with its prerequisites and expected data loss."""
-
     way: RecoveryMethod
     target: str
     summary: str
@@ -202,8 +198,6 @@ class AssessmentDocument(JsonDocument):
 
 
 class CurrentQuorumDocument(JsonDocument):
-    """The cluster's current quorum status, which is reported alongside past recoveries."""
-
     seen_at: ExactTimestamp
     standing: QuorumStatus
     reason: str
@@ -217,8 +211,6 @@ class CurrentQuorumDocument(JsonDocument):
 
 
 class UnencryptedCopyDocument(JsonDocument):
-    """An unencrypted copy of etcd's data that a recovery left on this machine."""
-
     path: str
     size_bytes: int
     recovery_id: str
@@ -249,8 +241,6 @@ class ReleasedLockDocument(JsonDocument):
 
 
 class RecoveryLockDocument(JsonDocument):
-    """The lock that prevents concurrent recoveries of a cluster."""
-
     recovery_id: str
     by: str
     place: str
@@ -262,8 +252,6 @@ class RecoveryLockDocument(JsonDocument):
 
 
 class JournalEntryDocument(JsonDocument):
-    """An entry in a recovery journal."""
-
     number: int
     at: datetime
     kind: EntryKind
@@ -277,8 +265,6 @@ class JournalEntryDocument(JsonDocument):
 
 
 class StepStatusDocument(JsonDocument):
-    """The progress of one recovery step."""
-
     id: str
     title: str
     node: str
@@ -294,8 +280,6 @@ class StepStatusDocument(JsonDocument):
 
 
 class RecoveryStatusDocument(JsonDocument):
-    """The output of `etcd-dr recover status` for a single recovery."""
-
     recovery_id: str
     cluster: str
     way: str
@@ -356,8 +340,6 @@ class SchedulingUnblockedDocument(JsonDocument):
 
 
 class RestorePrerequisiteDocument(JsonDocument):
-    """The result of checking one prerequisite of a restore."""
-
     name: str
     result: str
     detail: str
@@ -365,8 +347,6 @@ class RestorePrerequisiteDocument(JsonDocument):
 
 
 class RestoreDryRunDocument(JsonDocument):
-    """The output of `etcd-dr restore --dry-run`."""
-
     cluster: str
     result: str
     checks: list[RestorePrerequisiteDocument]

@@ -25,14 +25,10 @@ from etcd_dr.domain.usage import UsageTable
 
 
 class ApiErrorDocument(JsonDocument):
-    """The body of an error response."""
-
     error: FailureDocument
 
 
 class ClusterSummaryDocument(JsonDocument):
-    """One cluster's entry in the list of clusters."""
-
     cluster: str
     recoverable: ReadinessVerdict
     summary: str
@@ -50,8 +46,6 @@ class ClusterListDocument(JsonDocument):
 
 
 class ScheduleStatusDocument(JsonDocument):
-    """A cluster's snapshot schedule and its number of consecutive failures."""
-
     longest_gap_seconds: Duration | None
     next_start_at: Timestamp | None
     failures: int
@@ -59,8 +53,6 @@ class ScheduleStatusDocument(JsonDocument):
 
 
 class StoreStatusDocument(JsonDocument):
-    """The status of a cluster's snapshot store."""
-
     name: str
     read_at: Timestamp | None
     failure: FailureDocument | None
@@ -68,8 +60,6 @@ class StoreStatusDocument(JsonDocument):
 
 
 class RecordingStatusDocument(JsonDocument):
-    """The status of continuous recording, and the periods that the change log covers."""
-
     enabled: bool
     recorded_here: bool
     as_of: Timestamp
@@ -98,8 +88,6 @@ class RecordingStatusDocument(JsonDocument):
 
 
 class ObservedRecoveryDocument(JsonDocument):
-    """The status of a recovery that the operator found in the store."""
-
     recovery_id: str
     state: MonitoredRecoveryState
     changed_at: Timestamp
@@ -124,8 +112,6 @@ class ObservedRecoveryDocument(JsonDocument):
 
 
 class NamespaceDeletionsDocument(JsonDocument):
-    """The number of objects of each kind that were deleted from one namespace."""
-
     namespace: str | None
     is_gone: bool
     kinds: dict[str, int]
@@ -153,8 +139,6 @@ class RecentDeletionsDocument(JsonDocument):
 
 
 class LatestUsageDocument(JsonDocument):
-    """The breakdown of database usage in the newest snapshot."""
-
     snapshot_id: str
     rows: list[UsageRowDocument]
     total: UsageRowDocument
@@ -173,8 +157,6 @@ class LatestUsageDocument(JsonDocument):
 
 
 class ClusterDrillDocument(JsonDocument):
-    """The result of a snapshot's latest restore drill."""
-
     snapshot_id: str
     proof: VerificationDocument
 

@@ -22,8 +22,6 @@ from etcd_dr.domain.upgrades.status import (
 
 
 class UpgradeTargetDocument(JsonDocument):
-    """The etcd version to upgrade to, and the platform release that ships it."""
-
     etcd: str
     brought_by: str | None
 
@@ -33,8 +31,6 @@ class UpgradeTargetDocument(JsonDocument):
 
 
 class UpgradeMemberDocument(JsonDocument):
-    """A member that an upgrade check inspected."""
-
     member: str
     id: EtcdId | None
     version: str | None
@@ -53,8 +49,6 @@ class UpgradeMemberDocument(JsonDocument):
 
 
 class UncheckedItemDocument(JsonDocument):
-    """An item that an upgrade check could not inspect."""
-
     member: str | None
     what: str
     reason: str
@@ -65,8 +59,6 @@ class UncheckedItemDocument(JsonDocument):
 
 
 class UpgradeCheckSnapshotDocument(JsonDocument):
-    """The rollback snapshot in the output of `etcd-dr upgrade check`."""
-
     snapshot: str
     taken_at: ExactTimestamp
     etcd: str
@@ -77,8 +69,6 @@ class UpgradeCheckSnapshotDocument(JsonDocument):
 
 
 class UpgradeCheckDocument(JsonDocument):
-    """The output of `etcd-dr upgrade check`."""
-
     version: int = 1
     cluster: str
     severity: Severity
@@ -135,8 +125,6 @@ class UpgradeOutlookDocument(JsonDocument):
 
 
 class RehearsalStepDocument(JsonDocument):
-    """The result of one step of an upgrade rehearsal."""
-
     name: str
     passed: bool | None
     detail: str
@@ -148,8 +136,6 @@ class RehearsalStepDocument(JsonDocument):
 
 
 class UpgradeRehearsalDocument(JsonDocument):
-    """The output of `etcd-dr upgrade rehearse`."""
-
     version: int = 1
     cluster: str
     passed: bool | None
@@ -177,8 +163,6 @@ class UpgradeRehearsalDocument(JsonDocument):
 
 
 class MemberVersionsDocument(JsonDocument):
-    """The server, cluster and storage versions that a member reports."""
-
     member: str
     version: str | None
     cluster_version: str | None
@@ -195,8 +179,6 @@ class MemberVersionsDocument(JsonDocument):
 
 
 class UpgradeStatusSnapshotDocument(JsonDocument):
-    """The rollback snapshot in the output of `etcd-dr upgrade status` and `etcd-dr upgrade back`."""
-
     id: str
     taken_at: ExactTimestamp
     etcd: str
@@ -207,8 +189,6 @@ class UpgradeStatusSnapshotDocument(JsonDocument):
 
 
 class RollbackPathDocument(JsonDocument):
-    """A procedure for rolling back an upgrade, and whether it is available."""
-
     name: RollbackPathName
     is_open: bool
     loses: str

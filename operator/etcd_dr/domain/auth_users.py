@@ -67,6 +67,5 @@ def parse_stored_user(value: bytes, offset: int) -> StoredUser:
 
 
 def summarize_users(users: Sequence[StoredUser], *, login: str = "", result: LoginResult | None = None) -> KnownUsers:
-    """Summarize the users for a manifest, without their password hashes."""
     names = sorted(user.name for user in users if user.password_hash)
     return KnownUsers(names=tuple(names[:MAX_USER_NAMES]), count=len(names), login=login, result=result or "")

@@ -36,7 +36,6 @@ _UTC_OFFSETS = sorted(
     timedelta(minutes=minutes)
     for minutes in (*range(-12 * 60, 15 * 60, 60), -570, -210, -150, 210, 270, 330, 345, 390, 525, 570, 630, 765, 825)
 )
-"""The UTC offsets of all time zones."""
 _MAX_WRITE_DELAY = timedelta(minutes=15)
 _SKEW_TOLERANCE = timedelta(minutes=1)
 _MIN_NEIGHBOR_GAP = timedelta(minutes=30)
@@ -162,7 +161,6 @@ def normalize_file_name(name: str) -> str:
 
 
 def time_in_name(name: str) -> NameTimestamp | None:
-    """Return the timestamp in a file or folder name, or None if the name contains no complete date."""
     text = _normalize_dates(name)
     return min(
         (*_unix_times(text), *_cronjob_times(text), *_dates(text)),
@@ -254,7 +252,6 @@ def series_key(name: str) -> str:
 
 
 def partial_date_in_name(name: str) -> PartialDate | None:
-    """Return the first ambiguous or incomplete date in a name, or None."""
     return next(_partial_dates(_normalize_dates(name)), None)
 
 
@@ -293,7 +290,6 @@ def time_in_folders(folders: Sequence[str]) -> NameTimestamp | None:
 
 
 def partial_date_in_folders(folders: Sequence[str]) -> PartialDate | None:
-    """Return the partial date that a file's parent folders form, such as `2024/01`, or None."""
     return partial_date_in_name(_join_date_folders(_nearest_parents(folders)))
 
 
@@ -395,8 +391,6 @@ def _add_time_of_day(midnight: datetime, match: re.Match[str]) -> NameTimestamp 
 
 @dataclass(frozen=True, slots=True)
 class ParsedBackupName:
-    """The information that can be derived from the name of a backup file."""
-
     platform: str = "etcd"
     """The platform to record in the manifest."""
     taken_at: datetime | None = None

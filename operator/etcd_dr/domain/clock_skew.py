@@ -29,12 +29,10 @@ CHECK_CLOCKS_HINT = hint(
 
 
 def is_in_future(recorded_at: datetime, *, now: datetime, skew: timedelta = MAX_CLOCK_SKEW) -> bool:
-    """Return whether a timestamp is in the future by more than the tolerated clock skew."""
     return recorded_at - now > skew
 
 
 def time_since(recorded_at: datetime, *, now: datetime) -> timedelta | None:
-    """Return the non-negative time since a timestamp, or None if it is too far in the future to be correct."""
     return None if is_in_future(recorded_at, now=now) else max(now - recorded_at, timedelta(0))
 
 
@@ -47,11 +45,7 @@ def correct_for_clock_skew(recorded_at: datetime, *, stored_at: datetime, now: d
 
 
 def diagnose_clock_skew(recorded_at: datetime, *, oldest_other: datetime | None, now: datetime) -> str:
-    """Describe which clock is probably wrong when a snapshot's timestamp is in the future.
-
-    `oldest_other` is the oldest other known timestamp. If it is also in the future, the local clock is the likely
-    cause.
-    """
+    """Describe which clock is probably wrong. If even `oldest_other` is in the future, suspect the local clock."""
     if oldest_other is None or is_in_future(oldest_other, now=now):
         return "this machine's clock is probably slow"
     if recorded_at - now > _MAX_PLAUSIBLE_CLOCK_ERROR:
@@ -60,17 +54,14 @@ def diagnose_clock_skew(recorded_at: datetime, *, oldest_other: datetime | None,
 
 
 def format_time_ago(recorded_at: datetime, *, now: datetime) -> str:
-    """Format an age such as `5m ago`. For a future time, return the timestamp with a note about clock skew."""
     if is_in_future(recorded_at, now=now):
         return f"at {format_timestamp(recorded_at)} (in the future, which indicates clock skew)"
     return f"{format_age(min(recorded_at, now), now=now)} ago"
 
 
 def format_table_age(recorded_at: datetime, *, now: datetime) -> str:
-    """Format an age for a table cell, such as `5m`, or return `unknown` for a future time."""
     return "unknown" if is_in_future(recorded_at, now=now) else format_age(min(recorded_at, now), now=now)
 
 
 def describe_future_time(recorded_at: datetime, *, now: datetime) -> str:
-    """Describe a future timestamp and how far it is ahead of the local clock."""
     return f"{format_timestamp(recorded_at)}, {format_duration(recorded_at - now)} ahead of this machine's clock ({format_timestamp(now)})"

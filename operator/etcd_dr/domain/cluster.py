@@ -11,7 +11,6 @@ from dataclasses import dataclass
 DEFAULT_QUOTA_BYTES = 2 << 30
 """etcd's default database size limit (server/embed/config.go). kubeadm and Talos do not override it."""
 MIN_FAULT_TOLERANT_VOTERS = 3
-"""The smallest number of voters that can tolerate a failure."""
 NEARLY_FULL_RATIO = 0.95
 """The fraction of the quota at which a database is treated as full, because it is about to raise the NOSPACE alarm."""
 
@@ -25,18 +24,15 @@ def outgrows_default_quota(size_bytes: int, *, snapshot_bytes: int) -> bool:
 
 
 def format_etcd_id(value: int) -> str:
-    """Format an etcd ID as etcdctl does, in lowercase hexadecimal without leading zeros."""
     return f"{value:x}"
 
 
 def parse_etcd_id(text: str | None) -> int | None:
-    """Parse a hexadecimal etcd ID from untrusted input, or return None if it is invalid."""
     digits = text or ""
     return int(digits, 16) if 0 < len(digits) <= 16 and set(digits) <= set("0123456789abcdef") else None
 
 
 def quorum_size(voters: int) -> int:
-    """Return the number of voters that form a raft majority. The result is 1 if there are no voters."""
     return voters // 2 + 1
 
 
@@ -57,7 +53,6 @@ class Member:
 
     @property
     def label(self) -> str:
-        """The member's name, or its ID if it never started."""
         return self.name or format_etcd_id(self.id)
 
 
@@ -82,10 +77,7 @@ class MemberList:
 
 @dataclass(frozen=True, slots=True)
 class Alarm:
-    """An alarm raised by a member.
-
-    `kind` is NOSPACE or CORRUPT (rpc.proto, AlarmType). For an unknown type, it contains the type's number.
-    """
+    """An alarm. `kind` is NOSPACE, CORRUPT or the number of an unknown type (rpc.proto, AlarmType)."""
 
     member_id: int
     kind: str

@@ -16,7 +16,6 @@ from etcd_dr.domain.stored_membership import RaftMembers, StoredMembers
 from etcd_dr.domain.usage import Usage
 
 MEMBER_DATABASE_PATH = "member/snap/db"
-"""The path of a member's database, relative to its data directory."""
 NEVER_COMPACTED = -1
 _KEY_TAG = 0x0A  # The key is field 1 (kv.proto), which etcd writes first.
 
@@ -33,7 +32,6 @@ class HashKv:
     compact_revision: int
 
     def is_comparable_with(self, other: HashKv) -> bool:
-        """Return whether both hashes cover the same revisions, so that equal data gives equal hashes."""
         return (self.revision, self.compact_revision) == (other.revision, other.compact_revision)
 
 
@@ -134,9 +132,7 @@ NO_VERSIONS = StoredVersions()
 class DatabasePeek:
     """Metadata that can be read from a few pages of a member's database, without a full scan.
 
-    `revision` is the last revision in the `key` bucket. `consistent_index` and `term` identify the last applied raft
-    entry. `peer_urls`, `members` and `removed_ids` come from the stored member list, and `members` is empty if it was
-    not read. `raft` is the stored raft configuration.
+    The fields have the same meaning as in `DatabaseStatus`. `members` is empty if it was not read.
     """
 
     revision: int
@@ -205,16 +201,13 @@ class DatabaseStatus:
     raft: RaftMembers | None = None
     """The raft configuration in `meta/confState`, or None before etcd 3.5. A restore does not update it."""
     downgrade_to: str | None = None
-    """The target version of an unfinished downgrade, if any."""
     usage: Usage | None = None
-    """The space usage by key prefix, or None if it was not requested."""
 
     @property
     def versions(self) -> StoredVersions:
         return StoredVersions(self.cluster_version, self.storage_version, self.downgrade_to)
 
     def stored_members(self, *, own_id: int | None = None) -> StoredMembers:
-        """Return the stored membership. `own_id` is the ID of the member that owns the database."""
         return StoredMembers.of(self.members, self.raft, removed_ids=self.removed_member_ids, own_id=own_id)
 
     @property
@@ -243,7 +236,6 @@ class Examination:
 
     @property
     def is_intact(self) -> bool:
-        """Whether every page and record was read without errors. Warnings are allowed."""
         return self.status is not None and not self.errors
 
     @property
@@ -257,10 +249,7 @@ class Examination:
 
 @dataclass(frozen=True, slots=True)
 class DatabaseCopy:
-    """The result of copying the database from one node.
-
-    If the copy is unusable, `status` is None and `problem` gives the reason.
-    """
+    """A database copy from one node. `status` is None if the copy is unusable."""
 
     address: str
     size_bytes: int = 0
@@ -279,5 +268,4 @@ class DatabaseCopy:
         return (self.status.term or 0, self.status.consistent_index or 0, self.status.revision)
 
     def is_better_than(self, other: DatabaseCopy | None) -> bool:
-        """Return whether this copy is usable and strictly newer than `other`."""
         return self.status is not None and (other is None or self.progress > other.progress)

@@ -1,4 +1,4 @@
-"""Stored records of the running defragmentation and of each member's most recent defragmentation."""
+"""Stored records of defragmentations."""
 
 from __future__ import annotations
 
@@ -56,10 +56,7 @@ class MaintenanceRecord(StoredRecord):
     """The last defragmentation of each member."""
 
     def running(self, now: datetime) -> Defragmentation | None:
-        """Return the running defragmentation, or None.
-
-        An entry that has exceeded its time limit is ignored, because the process that wrote it may have crashed.
-        """
+        """Ignore an entry that has exceeded its time limit, because its process may have crashed."""
         current = self.under_way
         if current is None or is_in_future(current.begun_at, now=now):
             return None

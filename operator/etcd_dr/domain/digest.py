@@ -25,7 +25,6 @@ class Digest:
 
     @classmethod
     def parse(cls, text: str) -> Digest:
-        """Parse the text form. Raises ValueError if the value is malformed or uses another algorithm."""
         algorithm, separator, digits = text.partition(":")
         if not separator or algorithm != "sha256" or not _HEX_SHA256.fullmatch(digits):
             raise ValueError(f"is not a valid SHA-256 digest: {text[:80]!r}")
@@ -33,14 +32,12 @@ class Digest:
 
     @classmethod
     def of_sha256(cls, raw: bytes) -> Digest:
-        """Create a digest from the 32 raw bytes of a SHA-256 hash."""
         if len(raw) != 32:
             raise ValueError(f"a SHA-256 digest must be 32 bytes long, got {len(raw)}")
         return cls(hex=raw.hex())
 
     @classmethod
     def __get_pydantic_core_schema__(cls, source: type, handler: GetCoreSchemaHandler) -> CoreSchema:
-        """Make pydantic models read and write the text form."""
         from pydantic_core import core_schema  # noqa: PLC0415 - `snapshot status` uses digests without pydantic
 
         return core_schema.no_info_plain_validator_function(

@@ -28,7 +28,6 @@ class EtcdVersion:
 
     @classmethod
     def parse(cls, text: str) -> EtcdVersion | None:
-        """Parse a version string such as `3.5.21`, or return None if it is invalid."""
         match = _VERSION.fullmatch(text.strip())
         return cls(*map(int, match.groups())) if match else None
 
@@ -76,7 +75,6 @@ class EtcdVersion:
 
     @property
     def has_etcdutl(self) -> bool:
-        """Whether the release includes `etcdutl`. Earlier releases restore snapshots with `etcdctl`."""
         return self >= EtcdVersion(3, 5, 0)
 
     def _has_patch(self, minor: int, *, since: int) -> bool:
@@ -109,12 +107,10 @@ def without_etcd_variables(environ: Mapping[str, str]) -> dict[str, str]:
 
 
 def restore_tool(server: EtcdVersion | None) -> Literal["etcdctl", "etcdutl"]:
-    """Return the program that restores snapshots for an etcd version. If `server` is None, assume the latest."""
     return "etcdutl" if server is None or server.has_etcdutl else "etcdctl"
 
 
 def install_etcd_hint(server: EtcdVersion | None) -> str:
-    """Return instructions for installing the etcd binaries that match a server version."""
     release = f"etcd {server.major}.{server.minor}" if server is not None else "etcd"
     return (
         f"Download the latest {release} release from https://github.com/etcd-io/etcd/releases and unpack it. Then "
@@ -123,10 +119,9 @@ def install_etcd_hint(server: EtcdVersion | None) -> str:
 
 
 def manual_restore_command(server: EtcdVersion | None, *, bump_revision: int) -> tuple[str, tuple[str, ...]]:
-    """Return the program for a manual restore, and the flags that bump the revision.
+    """Return the restore program and its revision bump flags, if it supports them.
 
-    Without a bump, Kubernetes watchers and caches miss changes after the restore. The flags are empty if the version
-    does not support them. If `server` is None, the latest version is assumed.
+    Without a bump, Kubernetes watchers and caches miss changes. If `server` is None, assume the latest version.
     """
     program = "ETCDCTL_API=3 etcdctl" if restore_tool(server) == "etcdctl" else "etcdutl"
     if server is not None and not server.can_bump:

@@ -23,12 +23,10 @@ class Severity(StrEnum):
 
     @property
     def rank(self) -> int:
-        """The position in the severity order, from 0 for OK to 4 for CRITICAL."""
         return list(Severity).index(self)
 
     @property
     def exit_status(self) -> int:
-        """The exit status according to the Nagios plugin convention."""
         return _NAGIOS_EXIT_STATUS[self]
 
 
@@ -77,15 +75,12 @@ class Finding:
 
     @property
     def headline(self) -> str:
-        """The summary, prefixed with the affected member if there is one."""
         return f"{self.member}: {self.summary}" if self.member else self.summary
 
     @property
     def is_data_loss(self) -> bool:
-        """Whether the running cluster is missing data that it used to have."""
         return self.code in _DATA_LOSS_CODES
 
 
 def worst_severity(findings: Iterable[Finding]) -> Severity:
-    """Return the highest severity among the findings, or OK if there are no findings."""
     return max((finding.severity for finding in findings), key=lambda severity: severity.rank, default=Severity.OK)

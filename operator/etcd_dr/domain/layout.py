@@ -1,26 +1,4 @@
-"""Snapshot IDs and the object keys in a store (docs/stored-format.md).
-
-    <prefix>/v1/<cluster>/
-        cluster.json                        ownership marker
-        newest.json                         signed snapshots that no later manifest references yet
-        index                               catalog index
-        upkeep.json                         defragmentation state (docs/how-to/defragment.md)
-        snapshots/<snapshot id>/
-            data
-            manifest.json
-            proofs/<level>-<time>-<token>.json
-            pin.json
-            vouched.json                    signature added after the snapshot was taken
-            companions                      control-plane files that a recovery needs
-        recoveries/
-            lock.json
-            <recovery id>/plan.json
-            <recovery id>/journal/<number>.json
-        claims/<slot>/                      docs/concepts/high-availability.md
-            <number>.json
-            decision.json
-        removed/<snapshot id>.json          who deleted the snapshot, and why
-        changes/<snapshot id>/<segment>     change log after the snapshot (domain/changes/change_log.py)
+"""Snapshot IDs and the object keys in a store. docs/stored-format.md shows the complete layout.
 
 A snapshot ID has the form `<taken_at>-<token>`, such as `20260820T030000Z-9f2c41d07b6a`. It does not include the
 revision, because the upload needs its key before the revision can be read from the file (docs/decisions.md, 3).
@@ -42,7 +20,6 @@ ATTESTATION_NAME = "vouched.json"
 COMPANIONS_NAME = "companions"
 VERIFICATIONS_FOLDER = "proofs/"
 DEFAULT_CLUSTER_NAME = "default"
-"""The cluster name that is used if no name is specified and the store contains no cluster."""
 
 _TIME = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
 _ID = re.compile(r"(?P<time>\d{8}T\d{6}Z)-(?P<token>[0-9a-f]{12})", re.ASCII)
@@ -50,24 +27,17 @@ _CLUSTER_NAME = re.compile(r"[a-z0-9]([a-z0-9._-]{0,61}[a-z0-9])?")
 
 
 def format_compact_time(timestamp: datetime) -> str:
-    """Format a timezone-aware timestamp in compact UTC form, such as `20260820T030000Z`."""
     utc = timestamp.astimezone(UTC)
     return f"{utc.year * 10_000 + utc.month * 100 + utc.day}T{utc.hour * 10_000 + utc.minute * 100 + utc.second:06}Z"
 
 
 def parse_compact_time(text: str) -> datetime:
-    """Parse a UTC timestamp such as `20260820T030000Z`. Raises ValueError if it is invalid."""
     if not _TIME.fullmatch(text):
         raise ValueError(f"invalid timestamp {text[:80]!r}, expected a format such as 20260820T030000Z")
     return datetime.fromisoformat(text)
 
 
 def is_cluster_name(text: str) -> bool:
-    """Return whether `text` is a valid cluster name.
-
-    A name consists of 1 to 63 lowercase letters, digits, periods, underscores or hyphens. It must start and end with a
-    letter or digit, and must not contain `..`.
-    """
     return bool(_CLUSTER_NAME.fullmatch(text)) and ".." not in text
 
 
@@ -83,15 +53,10 @@ class SnapshotId:
 
     @classmethod
     def create(cls, taken_at: datetime, token: str) -> SnapshotId:
-        """Create an ID from a snapshot's timezone-aware start time, truncated to seconds.
-
-        Raises ValueError if the time or the token is invalid.
-        """
         return cls.parse(f"{format_compact_time(taken_at)}-{token}")
 
     @classmethod
     def parse(cls, text: str) -> SnapshotId:
-        """Parse a snapshot ID. Raises ValueError if it is invalid."""
         match = _ID.fullmatch(text)
         if match is None:
             raise ValueError(f"invalid snapshot ID: {text[:80]!r}")
@@ -107,7 +72,6 @@ class ClusterLayout:
 
     @property
     def root(self) -> str:
-        """The folder of the cluster, with a trailing slash."""
         parts = [part for part in (self.prefix, FORMAT_VERSION, self.cluster) if part]
         return "/".join(parts) + "/"
 
@@ -122,7 +86,6 @@ class ClusterLayout:
 
     @property
     def newest(self) -> str:
-        """The key of the list of signed snapshots that no later manifest references yet."""
         return f"{self.root}newest.json"
 
     @property
@@ -132,7 +95,6 @@ class ClusterLayout:
 
     @property
     def maintenance(self) -> str:
-        """The key of the record of running and past defragmentations."""
         return f"{self.root}upkeep.json"
 
     @property
@@ -155,7 +117,6 @@ class ClusterLayout:
         return self.folder(snapshot_id) + PIN_NAME
 
     def attestation(self, snapshot_id: SnapshotId) -> str:
-        """Return the key of the record that signs a snapshot after it was taken."""
         return self.folder(snapshot_id) + ATTESTATION_NAME
 
     def companions(self, snapshot_id: SnapshotId) -> str:
@@ -174,7 +135,6 @@ class ClusterLayout:
 
     @property
     def removed(self) -> str:
-        """The prefix of the records of deliberately deleted snapshots."""
         return f"{self.root}removed/"
 
     def removal_record(self, snapshot_id: SnapshotId) -> str:
@@ -186,7 +146,6 @@ class ClusterLayout:
 
     @property
     def changes(self) -> str:
-        """The prefix of the change log."""
         return f"{self.root}changes/"
 
     def recording(self, snapshot_id: SnapshotId) -> str:

@@ -22,7 +22,6 @@ _RESOURCE_ALIASES = {
     ("controllers",): ("replicationcontrollers",),
     ("podsecuritypolicy",): ("podsecuritypolicies",),
 }
-"""Maps key segments to resource names, for the resources that are stored under a different name."""
 DEFAULT_ETCD_PREFIX = "/registry"
 _OPENSHIFT_PREFIXES = ("/kubernetes.io", "/openshift.io")
 _ROOTS = tuple(prefix.strip("/") for prefix in (DEFAULT_ETCD_PREFIX, *_OPENSHIFT_PREFIXES))
@@ -115,7 +114,6 @@ class ClusterKeys:
     nested_prefixes: tuple[str, ...] = ()
 
     def parse_key(self, key: bytes) -> ParsedObjectKey | None:
-        """Parse a key, or return None if it is not the key of an API object in this cluster."""
         text = key.decode(errors="replace")
         if self.prefix is None:
             segments = text.strip("/").split("/")
@@ -172,12 +170,10 @@ def kind_and_namespace(folder: str) -> tuple[str | None, str | None]:
 
 
 def is_standard_object_key(key: bytes) -> bool:
-    """Return whether a key belongs to an API object under a default Kubernetes or OpenShift prefix."""
     return key.startswith(tuple(f"/{root}/".encode() for root in _ROOTS)) and ANY_PREFIX.parse_key(key) is not None
 
 
 def events_folder(key: bytes) -> bytes | None:
-    """Return the key prefix of Events in the cluster that `key` belongs to, or None if it is not a Kubernetes key."""
     segments = key.split(b"/")
     for index, segment in enumerate(segments[1:-1][:_MAX_PREFIX_SEGMENTS], 1):
         if segment in _COLLECTIONS or (index > 1 and b"." in segment):
@@ -199,7 +195,6 @@ def normalize_etcd_prefix(prefix: str) -> str:
 
 
 def marker_keys_for(prefix: bytes) -> tuple[bytes, ...]:
-    """Return the namespace keys that must exist if a cluster uses this prefix."""
     return tuple(prefix + suffix for suffix in MARKER_SUFFIXES)
 
 
@@ -234,7 +229,6 @@ def possible_prefixes(key: bytes, known_prefixes: Collection[bytes]) -> Iterator
 
 
 def partition_keyspace(prefixes: Iterable[str]) -> tuple[ClusterKeys, ...]:
-    """Return a `ClusterKeys` for each prefix, excluding the keys of any nested clusters."""
     all_prefixes = tuple(prefixes)
     return tuple(
         ClusterKeys(prefix, tuple(other for other in all_prefixes if other.startswith(f"{prefix}/")))

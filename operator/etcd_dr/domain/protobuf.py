@@ -41,7 +41,6 @@ class ProtobufMessage:
 
 
 def parse_protobuf(raw: bytes | memoryview) -> ProtobufMessage:
-    """Parse a protobuf message. Raises MalformedProtobuf if it is invalid."""
     message = ProtobufMessage()
     for number, value, _, _ in _iter_fields_with_offsets(raw):
         if number in message.integers or number in message.byte_strings:
@@ -54,7 +53,6 @@ def parse_protobuf(raw: bytes | memoryview) -> ProtobufMessage:
 
 
 def iter_fields(raw: bytes | memoryview) -> Iterator[tuple[int, int | bytes]]:
-    """Yield the number and value of each field. Varints are integers, and all other values are bytes."""
     return map(_NUMBER_AND_VALUE, _iter_fields_with_offsets(raw))
 
 
@@ -90,12 +88,10 @@ def _iter_fields_with_offsets(raw: bytes | memoryview) -> Iterator[tuple[int, in
 
 
 def to_int64(value: int) -> int:
-    """Reinterpret an unsigned 64-bit value as a signed int64."""
     return value - (1 << 64) if value >> 63 else value
 
 
 def encode_varint(value: int) -> bytes:
-    """Encode an integer as a varint. A negative integer takes ten bytes."""
     value &= 0xFFFF_FFFF_FFFF_FFFF
     encoded = bytearray()
     while value >= 0x80:
@@ -106,7 +102,6 @@ def encode_varint(value: int) -> bytes:
 
 
 def encode_field(number: int, value: int | bytes | str) -> bytes:
-    """Encode a field with its tag. An integer becomes a varint, and any other value is length-delimited."""
     if isinstance(value, int):
         return encode_varint(number << 3) + encode_varint(value)
     content = value.encode() if isinstance(value, str) else value

@@ -29,7 +29,6 @@ class StoredRecord(BaseModel):
     model_config = ConfigDict(frozen=True, extra="ignore")
 
     def replace(self, **changes: Any) -> Self:
-        """Return a copy with the given fields changed. Raises TypeError if a field does not exist."""
         if unknown := changes.keys() - type(self).model_fields.keys():
             raise TypeError(f"{type(self).__name__} has no field {min(unknown)}")
         return self.model_copy(update=changes)
@@ -48,7 +47,6 @@ def share_if_equal(value: Hashable) -> Hashable:
 
 
 def canonical_json(record: BaseModel) -> bytes:
-    """Return the record as UTF-8 JSON with sorted keys and no insignificant whitespace."""
     document = record.model_dump(mode="json")
     return json.dumps(document, sort_keys=True, separators=(",", ":"), ensure_ascii=False).encode()
 
@@ -66,7 +64,6 @@ def parse_record(kind: type[Record], body: bytes, *, subject: str) -> Record:
 
 
 def parse_versioned(body: bytes, *, subject: str, supported_version: int) -> dict[str, Any]:
-    """Parse a JSON object and check its `version` field. Raises ManifestInvalid or ManifestVersionUnknown."""
     try:
         document = json.loads(body)
     except (ValueError, RecursionError) as error:

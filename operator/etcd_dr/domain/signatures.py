@@ -30,9 +30,7 @@ KEY_TYPES = (
     "ecdsa-sha2-nistp256",
     "sk-ecdsa-sha2-nistp256@openssh.com",
 )
-"""The supported OpenSSH key types. The `sk-` types are hardware-backed."""
 ALLOWED_SIGNERS_NAME = "allowed_signers"
-"""The name of the file that lists the trusted keys for `ssh-keygen -Y verify`."""
 
 _SIGNATURE_FIELD = re.compile(rb',"signature":"([A-Za-z0-9+/]{40,8000}={0,2})"\}\Z')
 
@@ -56,7 +54,6 @@ class SignedRecord:
             return cls(stored)
 
     def to_bytes(self) -> bytes:
-        """Return the JSON bytes to store, with the signature embedded."""
         if not self.signature:
             return self.body
         return self.body[:-1] + b',"signature":"' + base64.b64encode(self.signature) + b'"}'
@@ -97,7 +94,6 @@ class SignatureCheck:
 
     @property
     def signed_by(self) -> str | None:
-        """The signer, or None if the signer is unknown."""
         return self.signer or None
 
     @property
@@ -120,7 +116,6 @@ UNSIGNED = SignatureCheck(SignatureStatus.UNSIGNED)
 
 
 def sign_elsewhere_hint(cluster: str, snapshot_id: str) -> str:
-    """Return a hint for signing a snapshot that was saved on a machine without a trusted signing key."""
     return hint(
         f"Snapshot {snapshot_id} has no trusted signature and will not be selected automatically for recovery. This "
         "machine has no trusted signing key. Sign the snapshot on a machine that has the key:",
@@ -130,17 +125,12 @@ def sign_elsewhere_hint(cluster: str, snapshot_id: str) -> str:
 
 @dataclass(frozen=True, slots=True)
 class Signer:
-    """The name and OpenSSH public key of a trusted signer."""
-
     key: str
     name: str
 
     @classmethod
     def parse(cls, line: str) -> Signer:
-        """Parse a line in OpenSSH `.pub` format. The name is the comment, or the fingerprint if there is no comment.
-
-        Raises ValueError if the line is not a public key of a supported type.
-        """
+        """Parse a line in OpenSSH `.pub` format, or raise ValueError."""
         key_type, _, rest = line.strip().partition(" ")
         encoded_key, _, comment = rest.strip().partition(" ")
         if "PRIVATE KEY" in line or key_type.startswith(("AGE-SECRET", "-----")):
@@ -160,16 +150,14 @@ class Signer:
 
     @property
     def line(self) -> str:
-        """The key and its optional name, in the format of a `.pub` file or a `trust.signers` entry."""
         return self.key if self.name.startswith("SHA256:") else f"{self.key} {self.name}"
 
 
 def principal(name: str) -> str:
-    """Convert a signer's name to a shell-safe `allowed_signers` principal. An unnamed key becomes `etcd-dr`."""
+    """Convert a signer's name to a shell-safe `allowed_signers` principal."""
     sanitized = "" if name.startswith("SHA256:") else re.sub(r"[^A-Za-z0-9@._-]+", "-", name).strip("-")
     return sanitized or "etcd-dr"
 
 
 def fingerprint(blob: bytes) -> str:
-    """Return the fingerprint of a public key in the `SHA256:…` format of `ssh-keygen -l`."""
     return "SHA256:" + base64.b64encode(hashlib.sha256(blob).digest()).decode().rstrip("=")

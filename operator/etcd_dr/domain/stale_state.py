@@ -31,7 +31,6 @@ _PREFIX = re.compile(r"[-./\w]{0,200}", re.ASCII)
 
 
 def parse_masterlease_address(key: str) -> str:
-    """Return the API server address in a `masterleases` key, or an empty string for any other key."""
     prefix, _, address = key.rpartition("/masterleases/")
     try:
         return str(ipaddress.ip_address(address)) if _PREFIX.fullmatch(prefix) else ""
@@ -99,7 +98,6 @@ def delete_nodes_hint(names: Iterable[str] = ()) -> str:
 
 
 def fail_open_hint(webhooks: Iterable[BlockingWebhook]) -> str:
-    """Return a hint with the commands that make these webhooks fail open, one for each configuration."""
     indexes_by_configuration: dict[tuple[str, str], list[int]] = {}
     for webhook in webhooks:
         if is_kubernetes_name(webhook.configuration) and webhook.kind in WEBHOOK_KINDS:
@@ -116,7 +114,6 @@ def _fail_open_patch(index: int) -> dict[str, str]:
 
 
 def describe_webhooks(webhooks: Iterable[BlockingWebhook]) -> str:
-    """Return a comma-separated list of the webhooks, each with the reason why it is unavailable."""
     descriptions = []
     for webhook in webhooks:
         reason = "does not exist" if webhook.is_missing else "has no ready endpoints"

@@ -93,7 +93,6 @@ class RoleMismatch:
 
     @property
     def is_actually_learner(self) -> bool:
-        """True for a learner that is listed as a voter, and False for a voter that is listed as a learner."""
         return not self.member.is_learner
 
 
@@ -119,7 +118,6 @@ class StoredMembers:
         removed_ids: Iterable[int] = (),
         own_id: int | None = None,
     ) -> StoredMembers:
-        """Build the membership from a database's records, and discard the raft configuration if it is outdated."""
         listed = tuple(members)
         ids = {member.id for member in listed}
         raft_ids = raft.voters | raft.learners if raft is not None else frozenset()
@@ -164,12 +162,10 @@ class StoredMembers:
 
     @property
     def corrected(self) -> tuple[Member, ...]:
-        """The stored member list, corrected with the raft configuration and the removed IDs in the same database."""
         return correct_members(self.members, self.misrecorded())
 
 
 def correct_members(members: Iterable[Member], misrecorded: Iterable[MisrecordedMember]) -> tuple[Member, ...]:
-    """Return the member list without removed members and with corrected learner flags."""
     actual_roles = {entry.id: entry.actual_role for entry in misrecorded}
     return tuple(
         replace(member, is_learner=actual_roles[member.id] is ActualRole.LEARNER)

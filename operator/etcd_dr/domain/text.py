@@ -23,12 +23,10 @@ def format_size(size_bytes: int) -> str:
 
 
 def format_rate(size_bytes: int, seconds: float) -> str:
-    """Format a transfer rate such as `158 MB/s`, or return an empty string if the time is too short to measure."""
     return f"{format_size(int(size_bytes / seconds))}/s" if seconds > 0.05 else ""
 
 
 def format_duration(length: timedelta) -> str:
-    """Format a duration compactly with at most two units, such as `0.4s`, `3m 20s` or `-9d 4h`."""
     seconds = length.total_seconds()
     if seconds < 0:
         return f"-{format_duration(-length)}"
@@ -64,7 +62,6 @@ def format_prose_duration(length: timedelta) -> str:
 
 
 def format_duration_over_limit(length: timedelta, limit: timedelta) -> str:
-    """Format a duration, and prefix it with "slightly more than" if rounding would hide that it exceeds `limit`."""
     formatted = format_prose_duration(length)
     return (
         f"slightly more than {formatted}" if length > limit and formatted == format_prose_duration(limit) else formatted
@@ -72,7 +69,6 @@ def format_duration_over_limit(length: timedelta, limit: timedelta) -> str:
 
 
 def format_rough_duration(length: timedelta) -> str:
-    """Format a duration in a single unit, such as `2.5 days`, `1.5 hours` or `20 min`."""
     total_hours = length / timedelta(hours=1)
     if total_hours >= 48:
         return f"{total_hours / 24:.1f} days"
@@ -82,10 +78,7 @@ def format_rough_duration(length: timedelta) -> str:
 
 
 def format_age(timestamp: datetime, *, now: datetime) -> str:
-    """Format the time since `timestamp`, such as `90s`, `5m` or `9d`, or `in 5m` for a future time.
-
-    The result uses the largest unit that gives a value of at least 2.
-    """
+    """Format the time since `timestamp`, such as `90s` or `9d`, or `in 5m` for a future time."""
     seconds = (now - timestamp).total_seconds()
     if seconds < 0:
         return f"in {format_age(now, now=timestamp)}" if seconds < -1 else "0s"
@@ -96,22 +89,18 @@ def format_age(timestamp: datetime, *, now: datetime) -> str:
 
 
 def format_timestamp(timestamp: datetime) -> str:
-    """Format a timestamp in UTC, such as `2026-08-20 03:00:00 UTC`."""
     return timestamp.astimezone(UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
 def format_count(number: int, noun: str, plural: str = "") -> str:
-    """Format a number with a singular or plural noun, such as `1 member` or `3 members`."""
     return f"{number} {noun if number == 1 else plural or noun + 's'}"
 
 
 def singular_or_plural(number: int, singular: str, plural: str) -> str:
-    """Return the word form that agrees with a number, such as `is` or `are`."""
     return singular if number == 1 else plural
 
 
 def join_host_port(host: str, port: int | str) -> str:
-    """Return `host:port`, with the brackets that an IPv6 address needs."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
@@ -131,10 +120,7 @@ def escape_unprintable(text: str) -> str:
 
 
 def collapse_whitespace(message: str) -> str:
-    """Collapse a multiline error or log message into a single line.
-
-    For user-supplied text, whose whitespace must be preserved, use `escape_unprintable` instead.
-    """
+    """Collapse a message into one line. For user-supplied text, use `escape_unprintable`, which keeps whitespace."""
     return _WHITESPACE.sub(" ", message).strip()
 
 

@@ -82,10 +82,7 @@ class Thresholds:
     """How long mixed minor versions are treated as an upgrade in progress before they cause a warning."""
 
     def is_fragmented(self, status: MemberStatus, *, quota: float | None) -> bool:
-        """Return whether defragmenting a member reclaims enough space to justify blocking it.
-
-        That is the case if most of the file is free, or if the file is close to the quota. `quota` is in bytes.
-        """
+        """Return whether defragmenting a member reclaims enough space to justify blocking it. `quota` is in bytes."""
         if status.db_in_use_bytes is None:
             return False
         reclaimable_bytes = status.db_size_bytes - status.db_in_use_bytes
@@ -97,7 +94,6 @@ class Thresholds:
         return is_mostly_free or status.db_size_bytes >= self.quota_warning_ratio * quota
 
     def with_overrides(self, overrides: Mapping[str, float]) -> Self:
-        """Return a copy with the overrides applied. Raises ConfigError for an unknown name or a negative value."""
         valid_names = {field.name for field in fields(self)}
         for name, value in overrides.items():
             if name not in valid_names:

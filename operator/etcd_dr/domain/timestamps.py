@@ -6,10 +6,8 @@ from datetime import UTC, datetime
 
 
 def format_rfc3339(timestamp: datetime) -> str:
-    """Format a timestamp as RFC 3339 in UTC, truncated to seconds."""
     return timestamp.astimezone(UTC).isoformat(timespec="seconds").replace("+00:00", "Z")
 
 
 def format_rfc3339_exact(timestamp: datetime) -> str:
-    """Format a timestamp as RFC 3339 in UTC, including any microseconds."""
     return timestamp.astimezone(UTC).isoformat().replace("+00:00", "Z")

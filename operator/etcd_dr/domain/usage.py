@@ -19,9 +19,7 @@ from etcd_dr.domain.text import format_size
 from etcd_dr.hints import ShellCommand, hint
 
 MAX_USAGE_ROWS = 16
-"""The maximum number of rows, including the row for all remaining keys."""
 _MIN_ROW_SHARE = 0.001
-"""The fraction of the total size that a prefix needs to get its own row."""
 _MAX_COUNTED_PREFIXES = 64
 _MAX_SEGMENTS = 7
 """Enough key segments for the longest cluster prefix, an API group, a resource and a namespace."""
@@ -57,10 +55,7 @@ class UsageRow:
 
 @dataclass(frozen=True, slots=True)
 class UsageTable:
-    """The space usage of a database, with the largest prefixes first and the remainder last.
-
-    `free_bytes` is the size of the free pages in the file.
-    """
+    """The space usage of a database, with the largest prefixes first and the remainder last."""
 
     rows: tuple[UsageRow, ...]
     total: UsageRow
@@ -69,7 +64,6 @@ class UsageTable:
 
     @property
     def summary(self) -> str:
-        """A description of the space that compaction and defragmentation would reclaim."""
         old = format_size(self.total.old_bytes)
         free = format_size(self.free_bytes)
         return (
@@ -79,11 +73,9 @@ class UsageTable:
 
     @property
     def headings(self) -> tuple[str, ...]:
-        """The headings of the columns that label the rows."""
         return ("Kind", "Namespace") if any(row.kind for row in self.rows) else ("Prefix",)
 
     def names(self, row: UsageRow) -> tuple[str, ...]:
-        """Return the label cells of a row. If there are several clusters, each kind includes its cluster's prefix."""
         has_several_clusters = len({other.etcd_prefix for other in self.rows} - {None}) > 1
         if row is self.total:
             label = "total"
@@ -142,8 +134,6 @@ class StoredUsage:
 
 @dataclass(frozen=True, slots=True)
 class Usage:
-    """The space usage that a database scan measured for the prefixes from `select_prefixes_to_count`."""
-
     prefixes: Mapping[bytes, UsageCounts]
     free_bytes: int
 
@@ -156,10 +146,7 @@ class Usage:
         return self._summarize(self.prefixes, has_names=True)
 
     def without_names(self) -> StoredUsage:
-        """Return the largest built-in Kubernetes kinds, with all other keys combined in one row.
-
-        The result contains no user-chosen names, so it is safe to store in an unencrypted manifest.
-        """
+        """Return the usage without user-chosen names, so that it is safe to store in an unencrypted manifest."""
         return self._summarize(_aggregate(self.prefixes, BUILT_IN_FOLDERS), has_names=False)
 
     def _summarize(self, prefixes: Mapping[bytes, UsageCounts], *, has_names: bool) -> StoredUsage:
@@ -181,7 +168,6 @@ class Usage:
 
 
 def usage_details_hint(table: UsageTable | None, *, revision: int) -> str:
-    """Return a hint for getting the usage details that a manifest lacks, or an empty string if it has them all."""
     command = f"etcd-dr snapshot status --at-revision {revision} --full"
     if table is None:
         return hint("Space usage was not recorded for this snapshot. Calculate it now:", ShellCommand(command))
@@ -217,7 +203,6 @@ def select_prefixes_to_count(sample: Mapping[bytes, int]) -> set[bytes]:
 
 
 def longest_matching_prefix(prefixes: Collection[bytes], key: bytes) -> bytes:
-    """Return the longest of `prefixes` that matches `key`, or empty bytes if there is no match."""
     while key and key not in prefixes:
         key = _parent(key)
     return key
@@ -244,7 +229,6 @@ def _select_rows(prefixes: Mapping[bytes, UsageCounts], *, rolls_up: bool) -> Co
 
 
 def _aggregate(prefixes: Mapping[bytes, UsageCounts], rows: Collection[bytes]) -> dict[bytes, UsageCounts]:
-    """Add the counts of each prefix to the longest matching row."""
     parts: dict[bytes, list[UsageCounts]] = {}
     for prefix, counts in prefixes.items():
         parts.setdefault(longest_matching_prefix(rows, prefix), []).append(counts)
@@ -252,7 +236,6 @@ def _aggregate(prefixes: Mapping[bytes, UsageCounts], rows: Collection[bytes]) -
 
 
 def _parent(prefix: bytes) -> bytes:
-    """Remove the last segment of a prefix. The parent of a top-level folder such as `/a/` is the empty prefix."""
     return prefix[: prefix.rfind(b"/", 1, -1) + 1]
 
 

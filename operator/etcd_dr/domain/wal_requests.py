@@ -102,8 +102,6 @@ class WalCompare(NamedTuple):
 
 
 class WalTxn(NamedTuple):
-    """A transaction that atomically applies `then` if all conditions are true, and `otherwise` if not."""
-
     conditions: tuple[WalCompare, ...]
     then: tuple[WalOperation, ...]
     otherwise: tuple[WalOperation, ...]

@@ -33,7 +33,6 @@ _STATE = 3
 _CHECKSUM = 4
 _SNAPSHOT = 5
 WAL_HEAD_BYTES = 4096
-"""The number of leading bytes that are needed to read the member and cluster IDs from a WAL file."""
 
 
 FieldSpan = tuple[int, int, int]
@@ -110,12 +109,9 @@ def read_written_wal(chunks: Iterable[bytes]) -> bytes:
 
 @dataclass(slots=True)
 class ParsedWalFile:
-    """The parsed contents of one WAL file."""
-
     entries: list[tuple[int, int, int]] = field(default_factory=list)
     """The raft index of each entry and the start and end offsets of its data, which are -1 for a membership change."""
     commit: int = 0
-    """The highest commit index in the file."""
     is_restored: bool = False
     """Whether a snapshot restore created this log, in which case the database has keys that predate the log.
 
@@ -126,7 +122,6 @@ class ParsedWalFile:
 
 
 def parse_wal_file(raw: bytes) -> ParsedWalFile:
-    """Parse a WAL file up to the end of the written data or the first damaged record."""
     wal_file = ParsedWalFile()
     offset = 0
     checksum = 0
@@ -154,7 +149,6 @@ def parse_wal_file(raw: bytes) -> ParsedWalFile:
 
 
 def _frame_end(frame: int, start: int) -> int:
-    """Return the end offset of the record at `start`, including its padding."""
     return start + (frame & _SIZE_MASK) + ((frame >> 56) & 7 if frame >> 63 else 0)
 
 
@@ -204,8 +198,7 @@ def _parse_entry(raw: bytes, data_start: int, data_end: int) -> tuple[int, int, 
     return (index, start, end) if entry_type == 0 else (index, -1, -1)
 
 
-class WalUnreadable(ValueError):
-    """The file does not start with a valid WAL header."""
+class WalUnreadable(ValueError): ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -215,15 +208,11 @@ class WalIdentity:
 
 
 def is_first_wal(name: str) -> bool:
-    """Return whether `name` is the WAL file with sequence 0 and index 0, which a restore creates."""
     return name == "0000000000000000-0000000000000000.wal"
 
 
 def read_wal_identity(head: bytes) -> WalIdentity:
-    """Read the member and cluster IDs from the first `WAL_HEAD_BYTES` of a WAL file.
-
-    Raises WalUnreadable if the metadata record is missing or invalid, or if a checksum does not match.
-    """
+    """Read the member and cluster IDs from the first `WAL_HEAD_BYTES` of a WAL file, or raise WalUnreadable."""
     for kind, data, _ in _head_records(head):
         if kind == _METADATA:
             return _parse_identity(data)
@@ -244,10 +233,7 @@ def has_wal_entries(head: bytes) -> bool:
 
 
 def _head_records(head: bytes) -> Iterator[tuple[int, bytes, int]]:
-    """Yield the type, data and end offset of each record, except for checksum records.
-
-    Raises WalUnreadable if a record is invalid.
-    """
+    """Yield the type, data and end offset of each record, except for checksum records."""
     offset = 0
     checksum = 0
     while offset + _LENGTH.size <= len(head):

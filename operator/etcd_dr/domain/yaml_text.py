@@ -30,7 +30,6 @@ _UNPRINTABLE = re.compile("[^\n\t\x20-\x7e\xa0-\u2027\u202a-\ud7ff\ue000-\ufefe\
 
 
 def dump_yaml(document: object) -> str:
-    """Serialize a document as YAML, with the original key order and a trailing newline."""
     return str(yaml.dump(document, Dumper=_Dumper, sort_keys=False, allow_unicode=True, width=1 << 30))
 
 

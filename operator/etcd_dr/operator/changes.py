@@ -72,7 +72,6 @@ class RecordingStart:
 
     @classmethod
     def from_snapshot(cls, snapshot: Snapshot) -> RecordingStart:
-        """Return the starting point of a new recording that is based on `snapshot`."""
         manifest = snapshot.manifest
         index = manifest.database.consistent_index or 0
         end = RecordedEnd(revision_of(snapshot), manifest.source.cluster_id or "", raft_index=index)
@@ -112,7 +111,6 @@ class ChangeRecording(BackgroundLoop):
         return not self.is_stopping and self._is_responsible()
 
     def _record_while_leader(self) -> None:
-        """Record changes until this process loses leadership or shuts down."""
         if not self._is_responsible():
             self.status.clear()
             return
@@ -134,7 +132,6 @@ class ChangeRecording(BackgroundLoop):
         self.pause(_POLL_SECONDS)
 
     def _first_start(self) -> RecordingStart:
-        """Return the end of the stored log as the starting point, or the latest snapshot if there is no log."""
         scope = self.scope
         try:
             log = read_resumable_log(scope.archive)
@@ -148,7 +145,6 @@ class ChangeRecording(BackgroundLoop):
         return RecordingStart.from_snapshot(bases[-1]) if bases else RecordingStart()
 
     def _next_start(self, tried: set[SnapshotId | None]) -> RecordingStart:
-        """Return the starting point after a gap: the latest snapshot if it is untried, or else a new snapshot."""
         try:
             bases = usable_bases(self.scope.read_catalog())  # a recovery may have added a snapshot
         except StoreError:
@@ -206,8 +202,8 @@ class RecordingSession:
     def record(self) -> RecordingStart | None:
         """Record changes until the recording must stop or restart.
 
-        Return the new starting point, or None if any later recording should resume at the end of the stored log. Raises
-        RevisionUnavailable if etcd no longer has the next revision.
+        Return the new starting point, or None to resume at the end of the stored log. Raises RevisionUnavailable if
+        etcd no longer has the next revision.
         """
         retry_seconds = _MIN_RETRY_SECONDS
         self._uploader.add(self._writer)
@@ -241,7 +237,6 @@ class RecordingSession:
             self._uploader.wake()
 
     def report_gap(self, error: RevisionUnavailable) -> None:
-        """Report a gap that starts at the last recorded time. Do nothing if no changes were ever recorded."""
         recorder = self._recorder
         recorded_until = recorder.known_until if recorder is not None and self._has_started else self._start.until
         if recorded_until is None:
@@ -262,7 +257,6 @@ class RecordingSession:
         return self._start.end.revision if self._start.end is not None else None
 
     def _read(self) -> None:
-        """Record changes from one member until the feed closes or the session stops. Feed errors propagate."""
         recording = self._recording
         self._has_reported_start = False
         self._endpoint = choose_source(recording.connector, deadline=_DEADLINE_SECONDS, failed_endpoint=self._endpoint)
@@ -288,7 +282,6 @@ class RecordingSession:
             reader.read(feed)
 
     def _create_reader(self, revision: int, cluster_id: str) -> FeedReader:
-        """Create a reader that continues from the session's starting point, or from `revision` if that is not set."""
         start = self._start
         end = start.end or RecordedEnd(revision, cluster_id)
         if not end.cluster_id:  # snapshots taken through Talos have no cluster ID
@@ -305,7 +298,6 @@ class RecordingSession:
         )
 
     def _report_start(self) -> None:
-        """Report that recording has started or resumed."""
         status = self._status
         base_id = self._writer.base_snapshot_id
         self._has_reported_start = True
@@ -355,17 +347,13 @@ class RecordingSession:
         )
 
     def _buffer(self, batch: RecordedBatch) -> None:
-        """Buffer a batch of changes for upload. Raises LocalStorageFull if the disk is full."""
         self._writer.add(batch)
         if self._digests is not None and batch.changes:
             self._digests.add_payload(batch.payload, batch.first)
         self._uploader.wake()
 
     def _check_buffer_space(self) -> bool:
-        """Return whether the upload buffer has space, and pause briefly if it does not.
-
-        Raises LocalStorageFull if pending changes cannot be written to disk.
-        """
+        """Return whether the upload buffer has space, and pause briefly if it does not."""
         if self._reader is not None:
             self._reader.flush()
         buffered_bytes = self._uploader.waiting_bytes
@@ -389,7 +377,6 @@ class RecordingSession:
         return False
 
     def _check_for_restart(self) -> RecordingStart | None:
-        """Report a gap and return a new starting point if the recording cannot continue. Otherwise, return None."""
         if (snapshot := self._check_for_mismatch()) is not None:
             return RecordingStart.from_snapshot(snapshot)
         if self._clock_moved_backward:
@@ -411,7 +398,6 @@ class RecordingSession:
         return snapshot if snapshot is not self._handled_mismatch else None
 
     def _check_for_mismatch(self) -> Snapshot | None:
-        """Report a gap if a snapshot does not match the change log, and return that snapshot or None."""
         snapshot = self._mismatched_snapshot
         if snapshot is None:
             return None
@@ -433,7 +419,6 @@ class RecordingSession:
         return snapshot
 
     def _allow_retry_or_raise(self, error: RevisionUnavailable) -> None:
-        """Allow one retry on another member if a revision is missing from the feed. Otherwise, re-raise `error`."""
         revision = int(error.context.get("revision") or 0)
         if error.context.get("reason") != "missing" or revision == self._missing_revision:
             raise error

@@ -67,9 +67,9 @@ _NODE_TIMEOUT_SECONDS = 60.0
 
 
 class ClusterController:
-    """The jobs of one cluster.
+    """The jobs of one cluster. Public methods are thread-safe.
 
-    Public methods are thread-safe. Scheduled jobs log their errors instead of raising them.
+    Scheduled jobs log their errors, and on-demand calls raise them.
     """
 
     def __init__(
@@ -89,7 +89,6 @@ class ClusterController:
         self.recording = ChangeRecording(scope, self._runs, connector=etcd, feeds=etcd) if etcd is not None else None
 
     def check_health(self) -> None:
-        """Run a health check and publish the report."""
         scope = self._scope
         scope.update(health_check_started_at=scope.context.clock.monotonic())
         with scope.job("health"):
@@ -102,13 +101,11 @@ class ClusterController:
             self._upgrade_readiness.evaluate()
 
     def refresh(self) -> None:
-        """Reload the catalog from the store."""
         with self._scope.job("catalogue"):
             self._scope.read_catalog()
             self._runs.update_next_run()
 
     def save_now(self, term: Term, occasion: SnapshotRunOrigin, *, pin_reason: str | None = None) -> Snapshot:
-        """Take an on-demand snapshot, and pin it if `pin_reason` is given. Raises EtcdDrError on failure."""
         scope = self._scope
         snapshot = self._runs.take_on_demand(term, occasion)
         if pin_reason is not None:
@@ -127,19 +124,16 @@ class ClusterController:
         return snapshot
 
     def drill_now(self, term: Term, occasion: SnapshotRunOrigin, *, selector: str) -> DrillOutcome:
-        """Run an on-demand drill (see `SnapshotRunner.drill_on_demand`). Raises EtcdDrError on failure."""
         outcome = self._runs.drill_on_demand(term, occasion, selector=selector)
         self.refresh()
         return outcome
 
     def find_by_label(self, key: str, value: str) -> Snapshot | None:
-        """Return the latest snapshot with the given label, or None. Raises StoreError if the store cannot be read."""
         # Include unsigned snapshots, because this operator may have no signing key.
         snapshots = self._scope.read_catalog().all_snapshots
         return next((snapshot for snapshot in reversed(snapshots) if snapshot.summary.labels.get(key) == value), None)
 
     def reverify(self) -> None:
-        """Verify a fraction of the stored snapshots, least recently verified first, and rebuild the catalog index."""
         scope = self._scope
         with scope.term() as term:
             if term is None:
@@ -152,7 +146,6 @@ class ClusterController:
                 scope.read_catalog()
 
     def drill(self) -> None:
-        """Run a restore drill if one is due."""
         schedule = drill_schedule(self._scope.target, cluster=self._scope.cluster)
         if schedule is None:
             return
@@ -163,7 +156,6 @@ class ClusterController:
                 self._runs.drill_if_due(schedule, term)
 
     def sweep(self) -> None:
-        """Delete old slot claims and any incomplete uploads that are older than the grace period."""
         scope = self._scope
         with scope.term() as term:
             if term is None:
@@ -265,7 +257,6 @@ def make_controllers(
 
 
 def initial_cluster_state(target: Target, *, now: datetime, reading_interval: timedelta) -> ClusterState:
-    """Build a cluster's initial state from its configuration."""
     name = target.name or ""
     section = target.schedule
     return ClusterState(

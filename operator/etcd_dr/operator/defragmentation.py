@@ -38,7 +38,6 @@ class DefragmentationJob:
         self._has_reported_alarm = False
 
     def run(self) -> None:
-        """Defragment the next member that needs it, if it is safe to do so."""
         scope = self._scope
         with scope.term() as term:
             plan = self._plan_from_last_check() if term is not None else None

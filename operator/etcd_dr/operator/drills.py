@@ -20,8 +20,6 @@ from etcd_dr.workflows.snapshots.verify import VerifyOutcome
 
 
 class _PlaintextCopy:
-    """An unencrypted copy of a new snapshot in a scratch directory. `path` is set after `keep` is called."""
-
     path: Path
 
     def __init__(self, directories: ScratchDirectories, directory: Path) -> None:
@@ -63,7 +61,6 @@ class OperatorDrillRunner:
         copy: Path | None = None,
         restore_point: DrillRestorePoint | None = None,
     ) -> DrillOutcome:
-        """Run a drill of a stored snapshot, or of its unencrypted `copy` if given, and count the result."""
         target = self._scope.target
         outcome = drill_restore(
             snapshot,
@@ -78,7 +75,6 @@ class OperatorDrillRunner:
 
     @contextmanager
     def temporary_copy(self, ports: ConfiguredToolset) -> Iterator[_PlaintextCopy]:
-        """Provide scratch space for an unencrypted copy of the next snapshot, and delete the copy on exit."""
         catalog = self._scope.state.catalog
         newest = catalog.newest if catalog else None
         size_bytes = newest.summary.database_bytes if newest else 0
@@ -86,7 +82,6 @@ class OperatorDrillRunner:
             yield _PlaintextCopy(ports.directories, directory)
 
     def _run_point_in_time(self, catalog: Catalog, ports: ConfiguredToolset) -> DrillOutcome | None:
-        """Test a random restore point between the last two snapshots, or return None if the change log has none."""
         log = self._scope.state.changes
         rng = random.Random(ports.context.tokens.token())  # noqa: S311 - not used for security
         selection = pick_random_restore_point(catalog, log, rng) if log is not None else None
@@ -98,7 +93,6 @@ class OperatorDrillRunner:
 
 
 def can_read_snapshot(ports: ConfiguredToolset, snapshot: Snapshot) -> bool:
-    """Return whether the snapshot is unencrypted or the operator has a private key."""
     return not snapshot.summary.is_encrypted or ports.decoder.has_identities
 
 

@@ -34,7 +34,6 @@ class ExternalBackupJob:
         self._scan_lock = Lock()
 
     def run(self) -> None:
-        """Read all new backup files, unless a scan is already running."""
         with try_lock(self._scan_lock) as acquired:
             if acquired:
                 self._scan()
@@ -64,7 +63,6 @@ class ExternalBackupJob:
                     self._runs.drill_if_due(schedule, term)
 
     def _build_options(self, section: WatchSection) -> BackupScanRequest:
-        """Build the scan options. If the token file is unreadable, log a warning and continue without it."""
         scope = self._scope
         build_options = partial(make_scan_request, taken_by=TAKEN_BY, newest=section.newest, at_once=_FILES_PER_BATCH)
         try:

@@ -24,8 +24,6 @@ from etcd_dr.hints import ShellCommand, hint
 
 @dataclass(frozen=True, slots=True)
 class HttpProbeResponse:
-    """The response to an HTTP probe: the overall result and one line per check."""
-
     ok: bool
     lines: tuple[str, ...]
 
@@ -93,8 +91,7 @@ def bind(listen: str, *, setting: str = "operator.listen") -> socket.socket:
 class HttpServer:
     """Serves an ASGI application in its own thread, so that busy jobs never delay a probe.
 
-    `path` is the application's base path. Raises ConfigError, which refers to the configuration key `setting`, if the
-    address cannot be bound.
+    Raises ConfigError if the address cannot be bound.
     """
 
     def __init__(self, app: Any, listen: str, *, setting: str = "operator.listen", path: str = "") -> None:

@@ -64,11 +64,9 @@ class BackgroundLoop:
         self.wake_event.set()
 
     def pause(self, seconds: float) -> None:
-        """Sleep for `seconds`, or until a stop is requested."""
         self._stopping.wait(seconds)
 
     def request_stop(self) -> None:
-        """Signal the loop to stop after the current call, without waiting for it."""
         self._stopping.set()
         self.wake_event.set()
 
@@ -106,7 +104,6 @@ class BackgroundLoop:
 
 @contextmanager
 def try_lock(lock: Lock, *, seconds: float = 0) -> Iterator[bool]:
-    """Try to acquire `lock` within `seconds`, yield whether it was acquired, and release it on exit."""
     acquired = lock.acquire(timeout=seconds)
     try:
         yield acquired

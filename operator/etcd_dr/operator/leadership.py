@@ -44,16 +44,9 @@ from etcd_dr.wiring import open_leases
 class LeaseHolder:
     """Acquires, renews and balances the leases of all clusters for one replica.
 
-    Each election round has these steps:
-
-    1. Renew the held leases, least recently renewed first, so that no other call can delay a renewal.
-    2. List all leases.
-    3. Retry renewals that conflicted with a handover request, and close terms that expired or were taken over.
-    4. Release idle leases that another replica requested, or for which this replica's work keeps failing.
-    5. Acquire free leases, and request more until this replica has its fair share.
-
-    If the API is unreachable, the round stops so that further timeouts do not delay renewals. An error that affects one
-    lease is raised only after the other leases are processed.
+    Each round renews the held leases first, so that no other call can delay a renewal. If the API is unreachable, the
+    round stops for the same reason. An error that affects one lease is raised only after the other leases are
+    processed.
 
     `renew_and_balance` and `release_all` must not run concurrently. The other public methods are thread-safe. `now`
     must be a monotonic clock, in seconds, that keeps counting while the machine is suspended.
@@ -85,11 +78,9 @@ class LeaseHolder:
         """Handle the end of a term. This hook runs in the election thread and must not block or raise."""
 
     def is_busy(self, cluster: str) -> bool:  # noqa: ARG002 - used by subclasses
-        """Return whether work is running for the cluster, which prevents a lease handover."""
         return False
 
     def leads(self, cluster: str) -> bool:
-        """Return whether this process is currently the cluster's leader."""
         return self._candidacies[cluster].leads(self.now())
 
     def fencing(self, cluster: str) -> int | None:
@@ -98,11 +89,9 @@ class LeaseHolder:
         return record.transitions if record is not None else None
 
     def holder(self, cluster: str) -> str:
-        """Return the last known holder of the lease, or an empty string if it is free."""
         return self._candidacies[cluster].holder(self.now())
 
     def was_last_holder(self, cluster: str) -> bool:
-        """Return whether this replica is the last known holder of the lease, even if the lease has expired."""
         record = self._candidacies[cluster].record
         return record is not None and record.holder == self.replica_name
 
@@ -113,15 +102,11 @@ class LeaseHolder:
         )
 
     def step_down(self, cluster: str) -> None:
-        """Release the lease at the next opportunity, and give other replicas priority to acquire it."""
         if self.leads(cluster):
             self._stepping_down.add(cluster)
 
     def renew_and_balance(self) -> None:
-        """Run one election round.
-
-        Raises KubernetesError if an API call failed. Expired terms are closed even in that case.
-        """
+        """Run one election round. Expired terms are closed even if it raises KubernetesError."""
         self._deferred_error = None
         try:
             self._renew(self._owned_leases())
@@ -208,7 +193,6 @@ class LeaseHolder:
             self._failed_releases.add(candidacy.cluster)
 
     def _retry_releases(self) -> None:
-        """Retry the releases that conflicted with a handover request, using the latest version of each lease."""
         for cluster in sorted(self._failed_releases):
             candidacy = self._candidacies[cluster]
             if (
@@ -220,7 +204,6 @@ class LeaseHolder:
         self._failed_releases.clear()
 
     def _release_reason(self, candidacy: Candidacy) -> str:
-        """Return the reason to release a lease, or an empty string to keep it."""
         if candidacy.cluster in self._stepping_down:
             self._low_priority.add(candidacy.cluster)
             return "releasing the lease after repeated failures so that another replica can take over"
@@ -288,8 +271,6 @@ class _TermSwitch(CancellationSwitch):
 
 @dataclass(frozen=True, slots=True)
 class _OpenTerm(Term):
-    """A leadership term in which work is running."""
-
     cancellation: _TermSwitch
     overtaken: _TermSwitch
 
@@ -356,7 +337,6 @@ class LeaseLeadership(LeaseHolder):
                 self.release_all("the operator is shutting down")
 
     def run_round(self) -> float:
-        """Run one election round and return the number of seconds until the next round."""
         started_at = self.now()
         try:
             self.renew_and_balance()
@@ -476,10 +456,6 @@ def make_leadership(
     exchange: StatusExchange | None = None,
     is_store_usable: Callable[[str], bool] = lambda _: True,
 ) -> SoleLeadership | LeaseLeadership:
-    """Create lease-based leadership if leases are enabled, or single-replica leadership otherwise.
-
-    Raises ConfigError if the Kubernetes settings are invalid.
-    """
     names = tuple(clusters)
     if section is None or not section.leases.enabled:
         return SoleLeadership(names, context.cancellation)
@@ -503,12 +479,10 @@ def make_leadership(
 
 
 def replica_name(context: Context) -> str:
-    """Return a unique name for this process, made of the host name and a random token."""
     return f"{socket.gethostname()}_{context.tokens.token()}"
 
 
 def leadership_lines(leadership: Leadership) -> tuple[str, ...]:
-    """Return the leadership summary for the readiness probe. It is empty if leases are disabled."""
     if leadership.mode is LeadershipMode.SOLE:
         return ()
     leading = [status for status in leadership.statuses() if status.leads]

@@ -14,19 +14,16 @@ _SKIPPED_JOB_MESSAGE = 'Execution of job "%s" skipped'
 
 
 def log_failure(events: EventSink, event: str, error: Exception, *, level: Level = "error", **labels: str) -> None:
-    """Log an error with its hint and context. `labels` are additional log fields, such as the cluster name."""
     wrapped = wrap_error(error)
     evidence = {f"context_{key}": value for key, value in wrapped.context.items()}
     events.emit(event, level=level, **labels, **error_fields(wrapped), **evidence)
 
 
 def error_fields(error: EtcdDrError) -> dict[str, str]:
-    """Return the log fields that describe an error."""
     return {"error_code": error.code, "error": str(error), "next_step": error.next_step}
 
 
 def wrap_error(error: Exception) -> EtcdDrError:
-    """Return an EtcdDrError unchanged, or wrap any other exception in one that includes the traceback."""
     if isinstance(error, EtcdDrError):
         return error
     return EtcdDrError(
@@ -40,8 +37,7 @@ def wrap_error(error: Exception) -> EtcdDrError:
 def library_logs_as_events(events: EventSink) -> Iterator[None]:
     """Temporarily redirect library logs and Python warnings to `events`, so that the output contains only JSON lines.
 
-    Records are emitted as `library.log` events, and Python warnings use the logger name `py.warnings`. Records below
-    WARNING are always dropped, because they can include request headers that contain credentials.
+    Records below WARNING are always dropped, because they can include request headers that contain credentials.
     """
     root = logging.getLogger()
     handler = _LibraryHandler(events)

@@ -63,7 +63,6 @@ class MassDeletionDetector:
         self._cooldown_until: datetime | None = None
 
     def check(self) -> None:
-        """Count the keys and respond to a mass deletion. Do nothing on a standby replica."""
         if self._settings is None:
             return
         with self._scope.term(is_urgent=True) as term:
@@ -132,7 +131,6 @@ class MassDeletionDetector:
         return drop or self._pending_drop
 
     def _count(self, *, detect_events: bool = False) -> KeyReading | None:
-        """Count the live keys, or return None if no counter is configured. Raises EtcdError on failure."""
         if self._scope.counter is None:
             return None
         report = self._scope.state.report
@@ -164,7 +162,6 @@ class MassDeletionDetector:
         self._needs_baseline = False
 
     def _add_namespaces_to_pin(self, drop: KeyCountDrop) -> None:
-        """Add the most affected namespaces to the pin, if they are known. A pin that was removed is not recreated."""
         scope = self._scope
         catalog = scope.read_catalog()
         objects = scope.state.objects

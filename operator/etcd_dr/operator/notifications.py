@@ -83,7 +83,6 @@ class NotificationSender:
         }
 
     def start(self) -> None:
-        """Subscribe to the status board and start the threads. Do nothing if there are no receivers."""
         if self._outboxes:
             self._board.on_change(self.on_change)
             for outbox in self._outboxes.values():
@@ -102,7 +101,6 @@ class NotificationSender:
             outbox.stop()
 
     def on_change(self, before: ClusterState, after: ClusterState) -> None:
-        """Schedule an evaluation if the update can affect a condition. Updates in quick succession are coalesced."""
         if _condition_inputs_changed(before, after):
             self._loop.wake()
 
@@ -184,7 +182,6 @@ class Outbox(BackgroundLoop):
         )
 
     def start(self) -> None:
-        """Start the delivery thread, and log an error if the receiver is misconfigured."""
         try:
             self._notifier.check()
         except EtcdDrError as error:
@@ -193,7 +190,6 @@ class Outbox(BackgroundLoop):
         super().start()
 
     def put(self, notification: Notification) -> None:
-        """Queue a message, or drop it if the queue is full."""
         if len(self._queue) < _MAX_QUEUE_LENGTH:
             self._queue.append(notification)
             self.wake()
@@ -203,7 +199,6 @@ class Outbox(BackgroundLoop):
         self._events.emit("notification.dropped", level="error", **labels)
 
     def send(self, notification: Notification) -> None:
-        """Deliver a message, then count and log the result. Delivery errors are not raised."""
         fields: dict[str, str] = {
             "receiver": self._notifier.name,
             "cluster": notification.cluster,
@@ -249,7 +244,6 @@ def make_notification_sender(
     metrics: OperatorMetrics,
     may_notify_of: Callable[[str], bool],
 ) -> NotificationSender:
-    """Create a sender for the configured receivers without starting it."""
     receivers = [
         NotificationReceiver(
             open_notifier(section, context.cancellation),

@@ -63,7 +63,6 @@ class SnapshotObjectCounter:
             log_failure(self._context.events, "objects.not_counted", error, level="warning", **self._scope.labels)
 
     def publish(self, snapshot: Snapshot, usage: UsageTable | None) -> None:
-        """Publish the counts on the status board after the snapshot is committed."""
         counted = SnapshotObjects(
             str(snapshot.id), snapshot.taken_at, self._counts, most_affected_namespaces=self._most_affected, usage=usage
         )

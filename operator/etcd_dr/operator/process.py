@@ -1,17 +1,11 @@
 """The operator process, which schedules the jobs of all clusters and serves the HTTP endpoints.
 
-Each kind of job has its own thread pool, so a hanging store, node or cluster does not delay unrelated work. Periodic
-jobs are staggered across clusters. Missed runs are coalesced, and a late job still runs because the store determines
-whether work is due. At shutdown, work is canceled between chunks and uploads are aborted, so no partial result remains
-visible.
+Each kind of job has its own thread pool, so a hanging store, node or cluster does not delay unrelated work. A late job
+still runs, because the store determines whether work is due. At shutdown, uploads are aborted, so no partial result
+remains visible.
 
-The probes never include secrets in their responses:
-
-- `/healthz` reports whether the scheduler is running and no health check is stuck. It does not depend on etcd or the
-  store, because restarting the operator would fix neither.
-- `/readyz` reports whether the scheduler is running, every cluster has been checked once, and every store is usable
-  (operator/store_check.py).
-- `/storez` checks whether a snapshot can be stored now. `helm test` relies on it.
+Probe responses never include secrets. `/healthz` does not depend on etcd or the store, because restarting the operator
+would fix neither. `/storez`, which `helm test` uses, checks whether a snapshot can be stored now.
 """
 
 from __future__ import annotations
@@ -70,7 +64,6 @@ _CHECK_UNFINISHED = Failure("store.unreachable", "the store has not responded ye
 _MAX_JOB_INSTANCES = 10
 
 PageServerFactory = Callable[[PageSection, StatusBoard, Leadership, Context], "HttpServer"]
-"""A factory for the HTTP server of the status page."""
 
 
 def run_operator(
@@ -78,8 +71,7 @@ def run_operator(
 ) -> bool:
     """Run the operator until it is canceled, and return whether all work stopped within the grace period.
 
-    `on_listening` is called after all ports are bound and before any job starts. Raises ConfigError for permanent
-    problems, such as an empty cluster list, invalid recipients or an address that is in use.
+    `on_listening` is called after all ports are bound and before any job starts.
     """
     configure_allocator()  # must run before any thread creates its malloc arena
     stopped = Event()
@@ -189,7 +181,6 @@ class OperatorProcess:
         self._stack.close()
 
     def start(self) -> None:
-        """Start the scheduler, the background threads and the HTTP servers."""
         for cluster in self._config.clusters:
             self._add_jobs(self.controllers[cluster.name], cluster)
         self._scheduler.start()
@@ -231,7 +222,6 @@ class OperatorProcess:
         return is_clean
 
     def healthz(self) -> HttpProbeResponse:
-        """Report whether the scheduler is running and no health check is stuck."""
         now = self._context.clock.monotonic()
         stuck = [
             state.cluster
@@ -263,7 +253,6 @@ class OperatorProcess:
         )
 
     def storez(self) -> HttpProbeResponse:
-        """Check every store, and report whether a snapshot of every cluster can be stored now."""
         try:
             checks = {
                 name: controller.store_check.start(self._store_check_pool)
@@ -288,10 +277,6 @@ class OperatorProcess:
         return HttpProbeResponse(is_ok, tuple(lines))
 
     def _stop_work(self, finished: Event) -> None:
-        """Stop all work and then set `finished`.
-
-        The scheduler is stopped even if a request controller fails to stop.
-        """
         try:
             for requests in self._requests:
                 requests.stop()
@@ -361,7 +346,6 @@ class OperatorProcess:
             check.start(self._store_check_pool)
 
     def _resume_after_repair(self, cluster: str) -> None:
-        """Read the store and retry a failed snapshot now, instead of after the retry delay."""
         self._refresh_now(cluster)
         self._check_schedules_now(cluster)
 
@@ -371,7 +355,6 @@ class OperatorProcess:
         self._add_job(work, DateTrigger(timezone=UTC), job=job, pool="catalogues", max_instances=_MAX_JOB_INSTANCES)
 
     def _check_schedules_now(self, cluster: str) -> None:
-        """Check immediately whether a snapshot or drill is due, for example after this replica becomes the leader."""
         self._schedule_check(cluster, self._context.clock.now())
         if drill_schedule(self._targets[cluster], cluster=cluster) is not None:
             work = self.controllers[cluster].drill
@@ -405,7 +388,6 @@ class OperatorProcess:
 
 
 def _has_local_fault(state: ClusterState) -> bool:
-    """Return whether a problem on this machine, such as a missing certificate, prevents connections to etcd."""
     return state.report is not None and bool(state.report.by_code("access.local_fault"))
 
 

@@ -92,10 +92,7 @@ RecoverySessionFactory = Callable[[Context], AbstractContextManager[RecoverySess
 
 
 class RecoveryController:
-    """Reconciles EtcdRecovery resources in background threads.
-
-    `sessions` contains a session factory for each cluster that runs in pods.
-    """
+    """Reconciles EtcdRecovery resources in background threads."""
 
     def __init__(self, parts: RequestDependencies, sessions: Mapping[str, RecoverySessionFactory]) -> None:
         self._parts = parts
@@ -126,11 +123,7 @@ class RecoveryController:
             loop.stop()
 
     def reconcile(self, cluster: str) -> None:
-        """Perform the next action for each request of a cluster.
-
-        If `cluster` is empty, reject the requests for unsupported clusters instead. Raises KubernetesError if an API
-        call fails.
-        """
+        """Advance each request of a cluster. An empty `cluster` rejects the requests for unsupported clusters."""
         for request in sorted(self.watch.resources(), key=lambda request: request.created_at):
             with suppress(ResourceConflict, ResourceMissing):  # the watch will deliver the newer state
                 if not cluster and request.cluster not in self._sessions and request.phase is None:
@@ -191,20 +184,14 @@ class _RecoveryStatusWriter:
         self.lock = RLock()
 
     def claim(self, status: RequestStatus) -> None:
-        """Write the status only if the resource is unchanged since it was read.
-
-        Raises ResourceConflict if the resource has changed, and KubernetesError for other failures.
-        """
+        """Write the status, or raise ResourceConflict if the resource has changed since it was read."""
         previous_phase = self.request.phase
         self.request = self._api.update_status(self.request, status)
         if status.phase is not previous_phase:
             self._announce(status)
 
     def write(self, build_status: Callable[[RequestResource], RequestStatus]) -> None:
-        """Write the status, retrying on conflicts as long as no other process has claimed the request.
-
-        `build_status` receives the latest version of the request on each attempt.
-        """
+        """Write the status, retrying on conflicts as long as no other process has claimed the request."""
         with self.lock:
             for _ in range(_MAX_WRITE_ATTEMPTS):
                 with suppress(ResourceConflict):
@@ -218,7 +205,6 @@ class _RecoveryStatusWriter:
             )
 
     def create_event(self, reason: str, message: str, *, is_warning: bool = False) -> None:
-        """Create a Kubernetes event. A failure is logged and does not affect the request."""
         try:
             self._api.create_event(
                 self.request, severity="Warning" if is_warning else "Normal", reason=reason, message=message
@@ -262,8 +248,7 @@ class _FinalCheckInterrupted(Exception):
     """
 
 
-class _ApprovedPlanOutdated(Exception):
-    """The approved plan can no longer be started and must be replaced."""
+class _ApprovedPlanOutdated(Exception): ...
 
 
 class _RecoveryActionRunner(_RecoveryStatusWriter):
@@ -466,10 +451,7 @@ class _RecoveryActionRunner(_RecoveryStatusWriter):
         return replace(status, claimed_by=self._parts.holder, started_at=started_at or self._clock.now())
 
     def _publish_progress(self, plan: Plan, entry: JournalEntry) -> None:
-        """Publish a journal entry in the status.
-
-        API errors are ignored, so the recovery continues even if the API is down or the resource is deleted.
-        """
+        """Publish a journal entry in the status. API errors are ignored, so that the recovery continues."""
         with self.lock, suppress(KubernetesError):
             self._entries.append(entry)
             self._details = self._details.replace(**progress_fields(plan, self._entries))
@@ -551,10 +533,7 @@ def _open_session(target: Target, pods: PodsSection, state_dir: Path, context: C
 
 
 def make_recovery_controller(parts: RequestDependencies, targets: Mapping[str, Target]) -> RecoveryController:
-    """Create the controller for the clusters that run in pods, without calling the Kubernetes API.
-
-    Raises ConfigError if such a cluster has no state directory.
-    """
+    """Create the controller for the clusters that run in pods. Raises ConfigError if one has no state directory."""
     sessions: dict[str, RecoverySessionFactory] = {}
     for name, target in targets.items():
         plane = target.control_plane

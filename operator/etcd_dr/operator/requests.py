@@ -76,11 +76,6 @@ _KINDS = (RequestKind.SNAPSHOT, RequestKind.DRILL)
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class RequestDependencies:
-    """The dependencies of the custom resource controllers.
-
-    `holder` is the unique name of this process. `workers` is the maximum number of concurrent requests.
-    """
-
     section: KubernetesSection
     api: RequestApi
     context: Context
@@ -130,12 +125,10 @@ class RequestWatch(BackgroundLoop):
             watch.stop()
 
     def resources(self) -> tuple[RequestResource, ...]:
-        """Return the cached resources."""
         with self._lock:
             return tuple(self._cache.values())
 
     def list_and_watch(self) -> None:
-        """List the resources, then watch them until the next resync. Raises KubernetesError on failure."""
         listing = self._api.list(self.kind)
         with self._lock:
             self._cache = {request.uid: request for request in listing.requests}
@@ -184,7 +177,6 @@ class RequestWatch(BackgroundLoop):
         self._on_change()
 
     def _handle_error(self, error: Exception) -> None:
-        """Count a failed list or watch, and log it once per outage."""
         wrapped = wrap_error(error)
         self._parts.metrics.set("requests_followed", 0, kind=self.kind.value)
         self._parts.metrics.add("kubernetes_call_failures", code=wrapped.code)
@@ -206,15 +198,11 @@ class SnapshotMirror:
         self._dirty = set(parts.controllers)
 
     def mark_dirty(self, *clusters: str) -> None:
-        """Mark the given clusters for synchronization, or all clusters if none are given."""
         with self._lock:
             self._dirty.update(clusters or self._parts.controllers)
 
     def sync(self, resources: Sequence[RequestResource]) -> None:
-        """Synchronize the resources of all dirty clusters.
-
-        A cluster stays dirty if its update fails. Raises ApiUnreachable if the API does not respond.
-        """
+        """Synchronize all dirty clusters. A cluster stays dirty if its update fails."""
         with self._lock:
             dirty = sorted(self._dirty)
         for cluster in dirty:
@@ -272,12 +260,10 @@ class RequestRunner:
         self._pool = ThreadPoolExecutor(parts.workers, thread_name_prefix="requests")
 
     def active_uids(self) -> frozenset[str]:
-        """Return the UIDs of the requests that are queued, running or waiting for their result to be written."""
         with self._lock:
             return frozenset(self._active_uids)
 
     def submit(self, request: RequestResource) -> None:
-        """Submit a request to the thread pool. Do nothing after `stop`."""
         with self._lock:
             self._active_uids.add(request.uid)
         try:
@@ -286,12 +272,10 @@ class RequestRunner:
             self._release(request)
 
     def stop(self) -> None:
-        """Drop queued requests, wait for running requests to finish or be canceled, and write their results."""
         self._pool.shutdown(wait=True, cancel_futures=True)
         self.flush_results()
 
     def flush_results(self, *, only: str | None = None) -> None:
-        """Write the pending results, and keep any that fail for the next call."""
         with self._lock:
             uids = [uid for uid in self._pending_results if only in (None, uid)]
             pending = [self._pending_results.pop(uid) for uid in uids]
@@ -308,16 +292,12 @@ class RequestRunner:
             self._count(claimed, status)
 
     def write_unclaimed_status(self, request: RequestResource, status: RequestStatus) -> None:
-        """Write the status of a request that this process has not claimed.
-
-        Does nothing if the resource was modified or deleted. Raises KubernetesError for other failures.
-        """
+        """Write the status of an unclaimed request, unless the resource was modified or deleted."""
         with suppress(ResourceConflict, ResourceMissing):
             self._announce(self._api.update_status(request, status), status)
             self._count(request, status)
 
     def record_error(self, request: RequestResource, error: EtcdDrError) -> None:
-        """Count an error that delays a request, and log it unless it repeats the previous error."""
         self._parts.metrics.add("kubernetes_call_failures", code=error.code)
         with self._lock:
             is_new_error = self._logged_errors.get(request.uid) != error.code
@@ -344,10 +324,7 @@ class RequestRunner:
             self._release(request)
 
     def _claim(self, request: RequestResource) -> RequestResource | None:
-        """Claim a request and return the updated resource, or None if it was modified or deleted.
-
-        Raises KubernetesError for other failures.
-        """
+        """Claim a request and return the updated resource, or None if it was modified or deleted."""
         holder = self._parts.holder
         try:
             claimed = self._api.update_status(request, running_status(claimed_by=holder, at=self._clock.now()))
@@ -357,7 +334,6 @@ class RequestRunner:
         return claimed
 
     def _run_catching_errors(self, term: Term, claimed: RequestResource) -> RequestStatus:
-        """Run a claimed request and return its new status. Errors are converted to a status."""
         try:
             return self._run(term, claimed)
         except Cancelled as stopped:
@@ -434,7 +410,6 @@ class RequestRunner:
         )
 
     def _create_event(self, request: RequestResource, phase: RequestPhase, reason: str, message: str) -> None:
-        """Create a Kubernetes event. A failure is logged and does not affect the request."""
         is_warning = phase in (RequestPhase.FAILED, RequestPhase.REFUSED)
         try:
             self._api.create_event(
@@ -483,7 +458,6 @@ class RequestController:
             thread.start()
 
     def stop(self) -> None:
-        """Stop the threads and wait for running requests."""
         for thread in self._threads:
             thread.request_stop()
         self._runner.stop()
@@ -569,10 +543,7 @@ def make_request_dependencies(
     leadership: Leadership,
     registry: CollectorRegistry,
 ) -> RequestDependencies | None:
-    """Create the controllers' dependencies, or return None if custom resources are disabled.
-
-    This function does not call the Kubernetes API. Raises ConfigError if the Kubernetes settings are invalid.
-    """
+    """Create the controllers' dependencies, or return None if custom resources are disabled."""
     section = config.kubernetes
     if section is None or not (section.requests or section.records or section.recoveries):
         return None

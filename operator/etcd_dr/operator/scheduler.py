@@ -46,11 +46,9 @@ class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 
 
     @property
     def is_alive(self) -> bool:
-        """Whether the scheduler is running and its thread is alive."""
         return bool(self.running and self._thread is not None and self._thread.is_alive())
 
     def stop(self) -> None:
-        """Stop scheduling jobs and wait for the running ones. Do nothing if the scheduler is not running."""
         if not self.running:
             return
         self.shutdown(wait=False)
@@ -68,7 +66,6 @@ class JobScheduler(BackgroundScheduler):  # type: ignore[misc]  # APScheduler 3 
         return None if wait_seconds is None else min(wait_seconds, _MAX_WAIT_SECONDS)
 
     def _adjust_for_clock_jump(self) -> None:
-        """If the wall clock has moved backward, move the next run time of every job back by the same amount."""
         previous_offset = self._clock_offset_seconds
         self._clock_offset_seconds = self._measure_clock_offset()
         back_seconds = previous_offset - self._clock_offset_seconds
@@ -100,7 +97,6 @@ class CronSlotTrigger(BaseTrigger):  # type: ignore[misc]  # APScheduler 3 has n
         self.schedule = schedule
 
     def get_next_fire_time(self, previous_fire_time: datetime | None, now: datetime) -> datetime:
-        """Return the first slot start that is later than both `now` and the previous fire time."""
         reference = max(previous_fire_time or now, now)
         slot = self.schedule.last_at_or_before(reference)
         while (start := self.schedule.start_of(slot)) <= reference:
@@ -121,7 +117,6 @@ class StaggeredTrigger(BaseTrigger):  # type: ignore[misc]  # APScheduler 3 has 
         self.phase = period * (int.from_bytes(sha256(name.encode()).digest()[:8], "big") / 2**64)
 
     def get_next_fire_time(self, previous_fire_time: datetime | None, now: datetime) -> datetime:
-        """Return the first fire time that is later than both `now` and the previous fire time."""
         since_epoch = max(previous_fire_time or now, now) - _EPOCH - self.phase
         return _EPOCH + self.phase + (since_epoch // self.period + 1) * self.period
 

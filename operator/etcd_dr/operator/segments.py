@@ -3,9 +3,7 @@
 Recordings are uploaded in order. A recording that started without a base snapshot is appended to the stored log if the
 two are continuous. Otherwise, it uses a recent snapshot or triggers a new one.
 
-`RecordingStatus` publishes the combined state of reading and uploading. It logs these events once per transition, not
-on every retry: `recording.begun`, `recording.resumed`, `recording.failed`, `recording.works_again`, `recording.gap` and
-`recording.gap_ended`.
+Events are logged once per state transition, not on every retry.
 """
 
 from __future__ import annotations
@@ -75,12 +73,10 @@ class SegmentUploader(BackgroundLoop):
 
     @property
     def waiting_bytes(self) -> int:
-        """The size of the buffered changes that have not been uploaded yet."""
         with self._lock:
             return sum(writer.pending_bytes for writer in self._writers)
 
     def add(self, writer: RecordingWriter) -> None:
-        """Append a writer to the upload queue."""
         with self._lock:
             self._writers.append(writer)
 
@@ -131,10 +127,6 @@ class SegmentUploader(BackgroundLoop):
             scope.count("changes_stored_bytes", stored.segment.size_bytes)
 
     def _find_base(self, writer: RecordingWriter, first: RecordedBatch, term: Term) -> None:
-        """Attach a recording to the stored log or to a base snapshot, taking a snapshot if necessary.
-
-        Errors from reading the store or taking the snapshot propagate.
-        """
         scope = self._scope
         now = self._scope.context.clock.monotonic
         if now() < self._next_search_at:
@@ -230,7 +222,6 @@ class SegmentUploader(BackgroundLoop):
 
 
 def _continues_log(end: RecordedEnd, first: RecordedBatch, *, last: int) -> bool:
-    """Return whether a recording continues the stored log without a gap and belongs to the same history."""
     return (
         end.cluster_id == first.cluster_id
         and first.first - 1 <= end.revision <= last
@@ -249,7 +240,6 @@ class RecordingStatus:
         self._failures: dict[RecordingSide, Failure] = {}
 
     def update(self, **changes: Any) -> None:
-        """Update fields of the recording state and publish the result."""
         with self._lock:
             state = replace(self.state, **changes)
             if state != self.state:
@@ -257,7 +247,6 @@ class RecordingStatus:
                 self._scope.update(recording=state)
 
     def clear(self) -> None:
-        """Clear the recording state because this replica is not recording."""
         with self._lock:
             self._failures.clear()
             self.state = RecordingState()
@@ -270,7 +259,6 @@ class RecordingStatus:
         self._scope.context.events.emit(event, level=level, **{**self._scope.labels, **fields})
 
     def report_failure(self, error: Exception, *, side: RecordingSide) -> None:
-        """Publish a read or upload error, and log it unless it repeats the previous error."""
         wrapped = wrap_error(error)
         if isinstance(wrapped, Cancelled):
             return
@@ -283,14 +271,12 @@ class RecordingStatus:
             self.update(failure=self._failures.get("reading") or self._failures[side])
 
     def report_success(self, *, side: RecordingSide) -> None:
-        """Clear the error of the given side after a successful read or upload."""
         with self._lock:
             if self._failures.pop(side, None) is not None:
                 self.emit("recording.works_again", side=side)
                 self.update(failure=next(iter(self._failures.values()), None))
 
     def open_gap(self, since: datetime, reason: str, **evidence: str | int | None) -> None:
-        """Report the start of a gap in the change log, unless a gap is already open."""
         with self._lock:
             gap = self.state.gap
             if gap is None or gap.until is not None:
@@ -300,7 +286,6 @@ class RecordingStatus:
                 )
 
     def close_gap(self, at: datetime) -> None:
-        """Close the open gap, if any, at the given time."""
         with self._lock:
             gap = self.state.gap
             if gap is not None and gap.until is None:

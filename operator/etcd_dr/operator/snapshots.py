@@ -66,7 +66,6 @@ _BUSY_RETRY_DELAY = timedelta(seconds=5)
 _CLEANUP_RETRY_SECONDS = 55.0
 _EARLY_RETENTION_RETRY_SECONDS = 24 * 3600.0
 _FULL_STORE_UPLOAD_GRACE = timedelta(hours=1)
-"""The shorter grace period for incomplete uploads that applies when the store is full."""
 
 _ResultT = TypeVar("_ResultT")
 
@@ -118,7 +117,6 @@ class SnapshotRunner:
                 return self._record_failure(job.error, schedule)
 
     def update_next_run(self) -> None:
-        """On a standby replica, update the time of the next snapshot after the store was read."""
         with self._scope.term(is_urgent=True) as term:
             if term is None and self._scope.schedule is not None:
                 self._publish_next_run(self._scope.schedule)
@@ -159,7 +157,6 @@ class SnapshotRunner:
             raise
 
     def take_on_demand(self, term: Term, origin: SnapshotRunOrigin) -> Snapshot:
-        """Wait for any running snapshot, take a new one and apply retention. Errors from `take_snapshot` propagate."""
         with self._lock_snapshots(term):
             snapshot = self._take_on_demand(term, origin)
             self._run_retention(self._scope.read_catalog(), term)
@@ -193,7 +190,6 @@ class SnapshotRunner:
             return self._drills.run(snapshot, ports, copy=copy.path)
 
     def drill_if_due(self, schedule: CronSchedule, term: Term) -> None:
-        """Run a drill if one is due, or defer it to the next snapshot if no stored snapshot can be used."""
         catalog = self._scope.read_catalog()
         if not drill_is_due(catalog, schedule, now=self._scope.now()):
             return
@@ -238,11 +234,7 @@ class SnapshotRunner:
         return min(next_check_at, now + _RETENTION_RETRY_DELAY) if self._is_retention_pending else next_check_at
 
     def _claim_and_save(self, run: DueRun, schedule: CronSchedule, term: Term) -> datetime | None:
-        """Claim the schedule slot and take its snapshot.
-
-        Return None if a snapshot was saved, or the time of the next check if another replica has the slot. Snapshot and
-        store errors propagate.
-        """
+        """Take the slot's snapshot and return None, or return the next check time if another replica has the slot."""
         scope = self._scope
         now = self._scope.now()
         arbiter = self._scope.arbiter
@@ -267,10 +259,6 @@ class SnapshotRunner:
         return schedule.start_of(schedule.next_after(now))
 
     def _earliest_claim_time(self, run: DueRun, term: Term, life: timedelta, now: datetime) -> datetime:
-        """Return the earliest time at which to claim a slot.
-
-        In survival mode, the previous leader gets a head start.
-        """
         if term.mode is not LeadershipMode.SURVIVAL or term.was_last_leader:
             return now
         grace = life
@@ -279,10 +267,6 @@ class SnapshotRunner:
         return max(run.start_at + grace, now + grace - timedelta(seconds=term.survived_seconds))
 
     def _save_claimed(self, arbiter: SlotArbiter, entry: ClaimedSlot, term: Term) -> datetime | None:
-        """Take the snapshot for a claimed slot, and release the claim on failure.
-
-        If another replica has completed the slot in the meantime, return the time of the next check instead of raising.
-        """
         rejections: list[Busy] = []
 
         def confirm(manifest: Manifest) -> None:
@@ -325,7 +309,6 @@ class SnapshotRunner:
                 raise_if_not_recorded(self._drills.run(snapshot, ports, copy=copy.path))
 
     def _take(self, term: Term, origin: SnapshotRunOrigin, hooks: SnapshotHooks) -> Snapshot:
-        """Take a snapshot, count its Kubernetes objects and update the metrics."""
         self._scope.target.require_own_snapshots()
         scope = self._scope
         ports = self._scope.tools(term.overtaken)
@@ -361,7 +344,6 @@ class SnapshotRunner:
 
     @contextmanager
     def _lock_snapshots(self, term: Term) -> Iterator[None]:
-        """Hold the snapshot lock for the `with` block. Raises Cancelled if the term is canceled while waiting."""
         while not self._snapshot_lock.acquire(timeout=_CANCELLATION_POLL_SECONDS):
             raise_if_cancelled(term.cancellation)
         try:
@@ -370,7 +352,6 @@ class SnapshotRunner:
             self._snapshot_lock.release()
 
     def _publish_next_run(self, schedule: CronSchedule) -> None:
-        """Publish the time of the next snapshot based on the cached catalog, unless the leader provides that time."""
         catalog = self._scope.state.catalog
         if catalog is not None and not self._scope.state.follows_leader:
             now = self._scope.now()
@@ -449,7 +430,6 @@ class SnapshotRunner:
 
     @contextmanager
     def _try_deletion_lock(self) -> Iterator[bool]:
-        """Try to acquire the deletion lock and yield whether it was acquired. If not, mark retention as pending."""
         with try_lock(self._scope.deletion_lock, seconds=_DELETION_LOCK_TIMEOUT_SECONDS) as acquired:
             self._is_retention_pending = not acquired
             yield acquired
@@ -457,10 +437,7 @@ class SnapshotRunner:
     def _apply_retention(
         self, catalog: Catalog, term: Term, *, protected_id: SnapshotId | None, is_full: bool = False
     ) -> RetentionOutcome | None:
-        """Apply retention and update the metrics, treating the snapshot `protected_id` as pinned.
-
-        Errors are logged. Return None if retention failed without producing an outcome.
-        """
+        """Apply retention with `protected_id` treated as pinned. Return None if it fails without an outcome."""
         scope = self._scope
         outcome = None
         if protected_id is not None:

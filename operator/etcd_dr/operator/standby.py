@@ -27,7 +27,6 @@ class StatusExchange:
         self._refreshed_at: dict[str, float] = {}
 
     def publish(self, cluster: str) -> str:
-        """Return the status of a cluster that this replica leads."""
         state = self._board.of(cluster)
         if state.leader_recording is not None:
             self._board.update(cluster, leader_recording=None)

@@ -39,7 +39,6 @@ class StoreCheck:
         self.failure: Failure | None = None
         """The result of the last check. None if it passed, or if no check has finished."""
         self.on_repaired: Callable[[], object] = lambda: None
-        """Called when a check passes after a failed one."""
         self._lock = Lock()
         self._latest: Future[Failure | None] | None = None
         self._finished_at = 0.0
@@ -52,7 +51,6 @@ class StoreCheck:
             return self._latest
 
     def run(self) -> Failure | None:
-        """Check the store now. Return the failure that prevents storing snapshots, or None if the check passed."""
         previous = self.failure
         can_read = False
         try:
@@ -74,7 +72,6 @@ class StoreCheck:
         return self._scope.context.clock.monotonic() - self._finished_at >= CHECK_INTERVAL.total_seconds()
 
     def _check_read_access(self) -> None:
-        """Check the list and read permissions, which are needed to schedule and verify snapshots."""
         scope = self._scope
         next(scope.store.list(scope.layout.snapshots), None)
         read_marker(scope.archive)
@@ -118,7 +115,6 @@ class StoreCheck:
         return False
 
     def _marker_path(self) -> Path | None:
-        """Return a path that is specific to the cluster and to all settings of its store."""
         target = self._scope.target
         if target.scratch_dir is None:
             return None
@@ -150,7 +146,6 @@ def find_snapshot_problem(state: ClusterState, *, now: datetime) -> Failure | No
 
 
 def describe_problem(cluster: str, failure: Failure) -> list[str]:
-    """Return the lines that report a problem in an HTTP response."""
     lines = [f"{cluster}: cannot store snapshots: {failure.message}"]
     if failure.next_step:
         lines += f"next: {failure.next_step}".splitlines()

@@ -35,7 +35,6 @@ class UpgradeReadinessJob:
         self._nodes = _NodeInspectionResults(missing_reason=_NOT_INSPECTED if scope.read_nodes is not None else "")
 
     def evaluate(self) -> None:
-        """Update the report from the last health check, the latest snapshot and the last node inspection."""
         scope = self._scope
         nodes = self._nodes
         observation = self._scope.watch.last_round
@@ -51,7 +50,6 @@ class UpgradeReadinessJob:
         scope.update(outlook=UpgradeReport.outlook(survey, cluster=scope.cluster) if survey is not None else None)
 
     def read_nodes(self) -> None:
-        """Inspect all nodes and update the report, if an inspection is due."""
         scope = self._scope
         observation = self._scope.watch.last_round
         if (
@@ -86,11 +84,6 @@ class UpgradeReadinessJob:
 
 @dataclass(frozen=True, slots=True)
 class _NodeInspectionResults:
-    """The results of inspecting all nodes.
-
-    `missing_reason` explains why a member has no result. It is empty if node access is not configured.
-    """
-
     at: datetime | None = None
     by_member: Mapping[int, MemberUpgradeFacts] = field(default_factory=dict)
     missing_reason: str = ""

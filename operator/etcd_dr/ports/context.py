@@ -79,8 +79,6 @@ class Progress(Protocol):
 
 @dataclass(slots=True)
 class Phase:
-    """The duration of one phase of an operation and the number of bytes that it processed."""
-
     name: str
     seconds: float = 0.0
     count_bytes: int = 0
@@ -122,7 +120,6 @@ class Context:
             phase.seconds = self.clock.monotonic() - started_at
 
     def track_chunks(self, chunks: Iterable[bytes], *, report_progress: bool = True) -> Iterator[bytes]:
-        """Yield the chunks, checking for cancellation and optionally reporting progress before each one."""
         for chunk in chunks:
             self.raise_if_cancelled()
             if report_progress:

@@ -1,22 +1,19 @@
 """Protocols for inspecting and controlling the nodes that run etcd.
 
 `deadline` is a timeout in seconds for the entire call, including connecting, and applies even if the node hangs. Nodes
-can be used from several threads, and unrelated operations can run on one node concurrently.
+are thread-safe, and unrelated operations can run on one node concurrently.
 
 The following rules apply to `Node`:
 
 - Every operation is idempotent. Repeating an interrupted call completes it, even if the process was killed.
 - Nothing is deleted. Data directories are renamed on the same file system, and manifests are moved instead of edited.
 - Names are derived from `recovery_id`, so two recoveries never use the same name.
-- NodeUnreachable means that the connection failed, broke or timed out. NodeDenied means a problem with the login, host
-  key, sudo or file permissions. The error's `subject` is the node name.
-- NodeFault means that a command failed on the node. `context["said"]` contains the end of its output, and
-  `context["reason"]` is `disk-full` if the node ran out of disk space.
+- Failures raise NodeUnreachable (including timeouts), NodeDenied (including host key problems) or NodeFault.
+- For NodeFault, `context["said"]` contains the end of the command's output, and `context["reason"]` is `disk-full` if
+  the disk is full.
 - Any call can raise Cancelled. Exceptions from a `write` callback propagate unchanged.
 
-Talos has separate protocols, which leave retries to the caller. A Talos recovery does not move data directories. It
-wipes nodes, uploads a snapshot to one node and bootstraps it, and the other nodes join automatically (see
-docs/how-to/recover-talos.md).
+Talos has separate protocols, which leave retries to the caller (see docs/how-to/recover-talos.md).
 """
 
 from __future__ import annotations
@@ -58,7 +55,7 @@ class MemberFiles(Protocol):
         """Return up to `limit_bytes` of a file. The preallocated space at the end of a WAL file is omitted."""
 
     def find_v2_markers(self, names: Sequence[str]) -> Mapping[str, int | None]:
-        """Return the offset of the last `V2_MARKS` match in each WAL file that has a match, in file order.
+        """Return the offset of the last `V2_MARKERS` match in each WAL file that has a match, in file order.
 
         An offset is None if it is unknown. If searching is no faster than reading the files, all files are returned.
         """
@@ -68,8 +65,7 @@ class InspectableNode(Protocol):
     """The node operations that a recovery assessment needs."""
 
     @property
-    def name(self) -> str:
-        """The node's name in the configuration."""
+    def name(self) -> str: ...
 
     @property
     def location(self) -> str:
@@ -296,8 +292,7 @@ class TalosNode(Protocol):
     """
 
     @property
-    def address(self) -> str:
-        """Host and port, for errors and reports."""
+    def address(self) -> str: ...
 
     def version(self, *, deadline: float) -> TalosVersion: ...
 

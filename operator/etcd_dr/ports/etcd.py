@@ -24,22 +24,18 @@ from etcd_dr.domain.nodes.environment import LoginIdentity
 
 
 class EtcdLogin(Protocol):
-    """The configured etcd credentials. The password is read on demand and is never exposed in plaintext."""
+    """The configured etcd credentials.
+
+    The password is read on demand and never exposed. Methods raise ConfigError if it cannot be read.
+    """
 
     @property
     def in_use(self) -> LoginIdentity: ...
 
-    def matches_hash(self, stored: bytes) -> bool:
-        """Return whether the configured password matches a stored hash.
-
-        Raises ConfigError if the password cannot be read.
-        """
+    def matches_hash(self, stored: bytes) -> bool: ...
 
     def hash_password(self) -> bytes:
-        """Return a new 60-byte hash of the configured password in etcd's format.
-
-        Raises ConfigError if the password cannot be read.
-        """
+        """Return a new 60-byte hash of the password in etcd's format."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,13 +55,12 @@ class SnapshotStream(Protocol):
 
     The stream keeps a read transaction open on the member, so always exit its context promptly.
 
-    - The request is sent when iteration starts. Chunks arrive in order until the server closes the stream, and library
-      errors are translated as for `EtcdMember`.
-    - MemberTimeout is raised if either timeout expires. The stall timeout covers only the wait for one message, while
-      the total timeout includes the time spent in the consumer.
-    - The content is not validated. The snapshot pipeline checks sizes, the trailer and empty messages for all sources.
-    - Exiting the context cancels the stream and is safe at any point. `cancel` can also be called from another thread.
-      In both cases, pending and later iteration raises Cancelled.
+    - The request is sent when iteration starts. Chunks arrive in order, and errors are the same as for `EtcdMember`.
+    - `stall_deadline` limits the wait for one message. `total_deadline` counts from the creation of the stream and
+      includes the consumer's time. Both are in seconds and raise MemberTimeout.
+    - The content is not validated, because the snapshot pipeline does that for all sources.
+    - It is always safe to exit the context or to call `cancel` from another thread. Pending and later iteration then
+      raises Cancelled.
     """
 
     def __enter__(self) -> Self: ...
@@ -100,8 +95,7 @@ class EtcdMember(Protocol):
     """
 
     @property
-    def endpoint(self) -> str:
-        """The client URL as configured, for errors and reports."""
+    def endpoint(self) -> str: ...
 
     def pin(self, member_id: int | None) -> None:
         """Send all later requests only to this member, even through a load balancer or after reconnecting.
@@ -111,8 +105,7 @@ class EtcdMember(Protocol):
         proxy, they raise EtcdError with the reason `proxy`. None removes the restriction.
         """
 
-    def status(self, *, deadline: float) -> MemberStatus:
-        """Return the member's own status. Works without quorum and on learners."""
+    def status(self, *, deadline: float) -> MemberStatus: ...
 
     def member_list(self, *, linearizable: bool, deadline: float) -> MemberList:
         """Return the members, sorted by ID.
@@ -151,12 +144,7 @@ class EtcdMember(Protocol):
         etcd scans all following keys, so the cost and required permissions are the same as for `count_keys`.
         """
 
-    def snapshot(self, *, stall_deadline: float, total_deadline: float) -> SnapshotStream:
-        """Return a snapshot stream. The request is not sent until iteration starts.
-
-        `stall_deadline` limits the wait for one message, and `total_deadline` limits the time from this call. Both are
-        in seconds.
-        """
+    def snapshot(self, *, stall_deadline: float, total_deadline: float) -> SnapshotStream: ...
 
     def close(self) -> None:
         """Release the connection. Safe to call twice."""
@@ -190,7 +178,7 @@ class EtcdAdmin(Protocol):
     def endpoint(self) -> str: ...
 
     def pin(self, member_id: int | None) -> None:
-        """Send all later requests to this member only. See `EtcdMember.pin`."""
+        """See `EtcdMember.pin`."""
 
     def add_learner(self, peer_urls: Sequence[str], *, deadline: float) -> Member:
         """Add a learner (etcd 3.4+) and return it. Its name is empty until it starts.
@@ -224,7 +212,7 @@ class EtcdAdmin(Protocol):
         """
 
     def disarm(self, alarm: Alarm, *, deadline: float) -> None:
-        """Disarm an alarm. It is not an error if the alarm is inactive."""
+        """Disarm an alarm if it is active."""
 
     def compact(self, revision: int, *, deadline: float) -> None:
         """Compact the history before `revision`, and wait for this member to finish.
@@ -263,8 +251,6 @@ class EtcdAdmin(Protocol):
 
 
 class AdminConnector(EtcdConnector, Protocol):
-    """A connector that can also create connections that modify the cluster."""
-
     def connect_admin(self, endpoint: str) -> EtcdAdmin: ...
 
 
@@ -409,8 +395,6 @@ class ChangeFeed(Protocol):
 
 
 class ChangeFeeds(Protocol):
-    """Opens change feeds with the configured certificates and credentials."""
-
     def open_feed(self, endpoint: str, *, since: int | None, deadline: float) -> AbstractContextManager[ChangeFeed]:
         """Open a feed that starts at revision `since`, inclusive, or at the next revision if `since` is None.
 

@@ -44,14 +44,13 @@ class ScratchSpace(Protocol):
     """Temporary storage for the database copies that are used to verify snapshots."""
 
     @property
-    def location(self) -> str:
-        """A human-readable description of the location."""
+    def location(self) -> str: ...
 
     def create(self, *, expected_bytes: int) -> AbstractContextManager[ScratchFile]:
         """Create an empty file. Raises LocalStorageFull if there is no space for `expected_bytes` plus a margin."""
 
     def sweep(self) -> tuple[str, ...]:
-        """Remove the files left by killed processes, and return their names. Safe while other processes run."""
+        """Remove the files left by killed processes, and return their names."""
 
 
 class PartialFile(Protocol):
@@ -113,8 +112,6 @@ def check_new_directory(directory: Path) -> None:
 
 
 class ScratchDirectories(Protocol):
-    """Provides temporary directories for operations such as drills."""
-
     def open(self, *, expected_bytes: int) -> AbstractContextManager[Path]:
         """Create a directory that is removed when the context exits.
 
@@ -129,13 +126,11 @@ class ScratchDirectories(Protocol):
         """
 
     def sweep(self) -> tuple[str, ...]:
-        """Remove the directories left by killed processes, and return their names. Safe while other processes run."""
+        """Remove the directories left by killed processes, and return their names."""
 
 
 @dataclass(frozen=True, slots=True)
 class GatheredFiles:
-    """The companion files that were collected from a source, and the files that could not be collected."""
-
     files: tuple[CompanionFile, ...] = ()
     missing: tuple[MissingCompanion, ...] = ()
 
@@ -159,15 +154,14 @@ class JournalStore(Protocol):
     """Thread-safe storage for the recovery journals of one cluster."""
 
     @property
-    def location(self) -> str:
-        """A human-readable description of the location."""
+    def location(self) -> str: ...
 
     @property
     def lag(self) -> int:
         """The number of appended entries that have not been mirrored yet, or 0 if there is no mirror."""
 
     def create(self, plan: Plan) -> None:
-        """Store a plan idempotently. Raises Busy if a different plan has the same recovery ID."""
+        """Store a plan. Raises Busy if a different plan has the same recovery ID."""
 
     def append(self, entry: JournalEntry) -> None:
         """Store an entry durably and idempotently. Raises Busy if a different entry has the same number."""
@@ -179,10 +173,7 @@ class JournalStore(Protocol):
         """Return the entries, sorted by number. Raises JournalDamaged if an entry is missing or invalid."""
 
     def recovery_ids(self) -> Sequence[str]:
-        """Return the sorted recovery IDs.
-
-        The order is chronological, because an ID starts with the time of its plan.
-        """
+        """Return the sorted recovery IDs. They start with a timestamp, so the order is chronological."""
 
     def put_report(self, recovery_id: str, name: str, body: bytes) -> None:
         """Store or replace a report, such as `report.md` or `report.json`, next to the journal."""
@@ -204,8 +195,7 @@ class Workspace(Protocol):
     def path(self, *names: str) -> Path:
         """Return a path in the workspace, creating its parent directory with mode 0700."""
 
-    def free_bytes(self) -> int:
-        """Return the free space on the workspace's file system."""
+    def free_bytes(self) -> int: ...
 
     def digest(self, path: Path) -> Digest | None:
         """Return the digest of a file, or None if the file does not exist."""
@@ -216,14 +206,12 @@ class Workspace(Protocol):
     def size_bytes(self, path: Path) -> int | None:
         """Return the size of a file, or None if the file does not exist."""
 
-    def append(self, path: Path, body: bytes) -> None:
-        """Append bytes to an existing file."""
+    def append(self, path: Path, body: bytes) -> None: ...
 
     def replace(self, path: Path, body: bytes, *, at: int, size_bytes: int) -> None:
         """Write `body` at offset `at` in an existing file, and set the file's size to `size_bytes`."""
 
-    def read_head(self, path: Path, *, limit_bytes: int) -> bytes:
-        """Return the first bytes of a file."""
+    def read_head(self, path: Path, *, limit_bytes: int) -> bytes: ...
 
     def names(self, path: Path) -> tuple[str, ...]:
         """Return the sorted names in a directory, or an empty tuple if it does not exist."""
@@ -234,8 +222,7 @@ class Workspace(Protocol):
 
 class Workspaces(Protocol):
     @property
-    def location(self) -> str:
-        """A human-readable description of the location."""
+    def location(self) -> str: ...
 
     def acquire(self, recovery_id: str) -> AbstractContextManager[Workspace]:
         """Open and lock a recovery's workspace. Raises Busy if another local process has locked it."""

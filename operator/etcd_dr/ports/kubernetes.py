@@ -14,7 +14,6 @@ from etcd_dr.domain.objects.resources import ApiResource, ApiResources
 from etcd_dr.domain.stale_state import BlockingWebhook
 
 KubernetesObject = dict[str, Any]
-"""A Kubernetes object as parsed JSON."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -59,8 +58,7 @@ class ApiServer(Protocol):
     - Revisions are etcd revisions, taken from resourceVersion. Restored objects have lower revisions than later writes.
     """
 
-    def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]:
-        """Return the failing /readyz checks, or an empty tuple if the server is ready."""
+    def failing_ready_checks(self, *, deadline: float) -> tuple[str, ...]: ...
 
     def leader_lease(self, component: str, *, deadline: float) -> LeaderLease | None:
         """Return the lease of a kube-system component, or None if the component has no leader."""
@@ -142,8 +140,9 @@ class ObjectServer(Protocol):
     ) -> KubernetesObject:
         """Replace an object or its status, and return the result. Raises ResourceConflict on a concurrent update."""
 
-    def merge(self, resource: ApiResource, namespace: str, name: str, change: Mapping[str, Any]) -> KubernetesObject:
-        """Apply a merge patch to an object, and return the result."""
+    def merge(
+        self, resource: ApiResource, namespace: str, name: str, change: Mapping[str, Any]
+    ) -> KubernetesObject: ...
 
     def delete(self, resource: ApiResource, namespace: str, name: str, *, uid: str) -> None:
         """Delete an object. Raises ResourceMissing if it does not exist, or ResourceConflict if its UID differs."""

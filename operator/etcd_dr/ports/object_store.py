@@ -119,10 +119,7 @@ class ObjectStore(Protocol):
         """Return the store's capabilities. They are probed under `.etcd-dr-probe/` on first use and then cached."""
 
     def advice(self) -> str:
-        """Return a recommendation for the store's own settings.
-
-        The result is empty if no problem is known or the credentials cannot read the settings.
-        """
+        """Return a recommendation for the store's settings, or an empty string if no problem is known."""
 
     def put(self, key: str, body: bytes, *, if_absent: bool) -> StoreEntry:
         """Write a small object.
@@ -134,8 +131,7 @@ class ObjectStore(Protocol):
     def check_writable(self, key: str) -> None:
         """Raise the StoreError that an upload to `key` would raise now. Creates no object, and caches no result."""
 
-    def begin_upload(self, key: str) -> Upload:
-        """Start uploading a large object of unknown size."""
+    def begin_upload(self, key: str) -> Upload: ...
 
     def get(self, key: str, *, limit_bytes: int) -> bytes:
         """Return the contents of a small object. Raises StoreError without reading it if it exceeds `limit_bytes`."""

@@ -152,8 +152,7 @@ class RequestApi(Protocol):
     def create(self, order: RequestSpec) -> RequestResource:
         """Create a request and return it, or raise ResourceConflict if the name is taken."""
 
-    def list(self, kind: RequestKind) -> RequestList:
-        """Return all current resources of one kind."""
+    def list(self, kind: RequestKind) -> RequestList: ...
 
     def get(self, request: RequestResource) -> RequestResource:
         """Return the current object with the request's kind and name. Its UID differs if it was recreated."""
@@ -164,16 +163,14 @@ class RequestApi(Protocol):
         If that version is too old, HistoryExpired is raised either immediately or during iteration.
         """
 
-    def update_status(self, request: RequestResource, status: RequestStatus) -> RequestResource:
-        """Replace the status if the request has not changed since it was read, and return the updated request."""
+    def update_status(self, request: RequestResource, status: RequestStatus) -> RequestResource: ...
 
     def delete(self, request: RequestResource) -> None:
         """Delete the request, but never a newer object that has the same name."""
 
     def create_event(
         self, request: RequestResource, *, severity: Literal["Normal", "Warning"], reason: str, message: str
-    ) -> None:
-        """Create a Kubernetes event about the request."""
+    ) -> None: ...
 
     def put_record(self, cluster: str, snapshot_id: str, status: RequestStatus) -> None:
         """Create or update the resource that represents a stored snapshot.
@@ -190,14 +187,10 @@ class Notifier(Protocol):
     """
 
     @property
-    def name(self) -> str:
-        """The receiver's name in the configuration."""
+    def name(self) -> str: ...
 
     def check(self) -> None:
-        """Validate the receiver's files at startup without sending anything.
-
-        Raises ConfigError or FileUnreadable if a file is invalid or unreadable.
-        """
+        """Validate the receiver's files without sending anything. Raises ConfigError or FileUnreadable."""
 
     def deliver(self, notification: Notification) -> None:
         """Send a notification and wait until the receiver accepts it.

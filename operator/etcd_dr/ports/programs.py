@@ -42,7 +42,6 @@ class EtcdPrograms(Protocol):
 
 
 def find_restore_tools(programs: EtcdPrograms) -> tuple[EtcdProgram, ...]:
-    """Return the programs that can restore a snapshot: etcdctl before 3.5, and etcdutl."""
     older = [program for program in programs.find("etcdctl") if not program.version.has_etcdutl]
     return (*older, *programs.find("etcdutl"))
 
@@ -166,8 +165,7 @@ class StartProgress:
 
 class IsolatedMember(Protocol):
     @property
-    def overridden_settings(self) -> Sequence[str]:
-        """The node's settings that were overridden for the isolated run."""
+    def overridden_settings(self) -> Sequence[str]: ...
 
     def progress(self) -> StartProgress | None:
         """Return the startup progress, or None if the member does not report it yet."""
@@ -179,8 +177,7 @@ class IsolatedMember(Protocol):
         Raises ToolFailed or LocalStorageFull if the local machine, rather than the etcd release, caused the exit.
         """
 
-    def log(self) -> Sequence[str]:
-        """Return the member's log lines."""
+    def log(self) -> Sequence[str]: ...
 
 
 class IsolatedHost(Protocol):

@@ -34,10 +34,7 @@ _LOOPBACK_NAMES = ("localhost", "ip6-localhost")
 
 @dataclass(frozen=True, slots=True)
 class Visitor:
-    """An authorized user of the status page.
-
-    `name` is set if a proxy authenticated the user. `has_session` is true if the user signed in through the login form.
-    """
+    """An authorized user of the status page. `name` is set if a proxy authenticated the user."""
 
     name: str = ""
     has_session: bool = False
@@ -55,7 +52,6 @@ class PageAuthenticator:
     ) -> None:
         self.accepts_token = page.token_file is not None
         self.allows_anonymous = page.token_file is None and page.proxy is None
-        """Whether no authentication is needed, because the page is on loopback."""
         self._page = page
         self._now = now
         self._on_token_error = on_token_error
@@ -63,7 +59,6 @@ class PageAuthenticator:
         self._trusted_networks = [ip_network(text) for text in page.proxy.trusted_addresses] if page.proxy else []
 
     def is_host_allowed(self, host: str) -> bool:
-        """Return whether the Host header is acceptable. A page without authentication accepts only loopback names."""
         name = host.rpartition(":")[0] if host.rpartition(":")[2].isdecimal() else host
         name = name.strip("[]").lower()
         if not self.allows_anonymous or name in _LOOPBACK_NAMES:
@@ -74,7 +69,6 @@ class PageAuthenticator:
             return False
 
     def authenticate(self, connection: HTTPConnection) -> Visitor | None:
-        """Return the authenticated visitor, or None if access is denied."""
         if self.allows_anonymous:
             return Visitor()
         if (name := self._proxy_user(connection)) is not None:
@@ -89,7 +83,6 @@ class PageAuthenticator:
         return Visitor(has_session=True) if self._is_valid_session(cookie, token) else None
 
     def create_session(self, submitted: str) -> str | None:
-        """Return a new session cookie value, or None if the submitted token is incorrect."""
         token = self._current_token()
         if token is None or not _tokens_match(submitted.strip(), token):
             return None
@@ -105,7 +98,6 @@ class PageAuthenticator:
         return "https" in (connection.url.scheme, connection.headers.get("x-forwarded-proto", ""))
 
     def validate_token_file(self) -> None:
-        """Raise ConfigError if a token file is configured but unusable."""
         if self._page.token_file is not None:
             read_token(self._page.token_file)
 
@@ -128,7 +120,6 @@ class PageAuthenticator:
         return any(mapped in network for network in self._trusted_networks)
 
     def _current_token(self) -> str | None:
-        """Return the current token, or None if no token is configured or the file is unusable."""
         if self._page.token_file is None:
             return None
         try:
@@ -151,7 +142,6 @@ class PageAuthenticator:
 
 
 def read_token(file: Path) -> str:
-    """Read the token from a file. Raises ConfigError if the file is unreadable or the token is invalid or too short."""
     try:
         with file.open("rb") as stream:
             token = as_utf8(stream.read(4 * _MAX_TOKEN_LENGTH)).decode().strip()

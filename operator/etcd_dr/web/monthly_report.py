@@ -1,7 +1,6 @@
 """Render a monthly backup report as a printable, self-contained HTML file without scripts.
 
-The report embeds the status page's style sheet and adds print rules. Long lists are truncated with a reference to the
-accompanying JSON file. The timeline uses percentages to fit any width, and fill patterns for black-and-white printing.
+The timeline uses percentages to fit any width, and fill patterns for black-and-white printing.
 """
 
 from __future__ import annotations
@@ -57,8 +56,6 @@ def render_report(report: MonthlyReport, origin: ReportOrigin, *, file: str) -> 
 
 @dataclass(frozen=True, slots=True)
 class TruncatedList:
-    """The first items of a list, and the number of omitted items. Time intervals are shown in chronological order."""
-
     shown: Sequence[Any]
     omitted: int
 
@@ -85,7 +82,6 @@ class _ReportTimeFormatter:
         return f"{local.day} {local.strftime(f'%b{year} %H:%M{self._zone}')}"
 
     def day(self, timestamp: datetime) -> str:
-        """Format a timestamp in full, including the year and the time zone."""
         local = self._month.local(timestamp)
         return f"{local.day} {local.strftime('%B %Y, %H:%M %Z')}"
 

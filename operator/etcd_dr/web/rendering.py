@@ -51,26 +51,20 @@ def load_template(name: str) -> Template:
 
 
 def split_hint(text: str, cluster: str = "") -> list[tuple[str, str]]:
-    """Split a hint into (text, CSS class) pairs, adding the `--cluster` option to its commands.
-
-    The class is `command` for a command and empty for a sentence.
-    """
+    """Split a hint into (text, CSS class) pairs, adding the `--cluster` option to its commands."""
     parts = hint_parts(HintCompleter({"cluster": cluster or None}).complete(text))
     return [(part.text, "command") if isinstance(part, ShellCommand) else (f"{part} ", "") for part in parts]
 
 
 def with_command(sentence: str, line: str) -> str:
-    """Return a hint that consists of a sentence and a command."""
     return hint(sentence, ShellCommand(line))
 
 
 def label(value: str) -> str:
-    """Return the text to display for an enumerated value of the API."""
     return _LABELS.get(value, value)
 
 
 def format_to_minute(timestamp: datetime | None) -> str:
-    """Format a timestamp like `2026-08-20 03:00 UTC`, or return `never` for None."""
     return "never" if timestamp is None else timestamp.astimezone(UTC).strftime("%Y-%m-%d %H:%M UTC")
 
 
@@ -88,7 +82,6 @@ def format_relative_time(timestamp: datetime, now: datetime) -> str:
 def format_optional_duration(
     value: timedelta | float | None, formatter: Callable[[timedelta], str] = format_duration
 ) -> str:
-    """Format a timedelta or a number of seconds, or return a dash for None."""
     if value is None:
         return DASH
     return formatter(value if isinstance(value, timedelta) else timedelta(seconds=value))

@@ -1,11 +1,5 @@
 """The routes and the HTTP server of the status page.
 
-    GET  /                        The overview of all clusters.
-    GET  /clusters/NAME           One cluster. Accepts ?range=24h|7d|30d|all and ?page=N.
-    GET  /api/v1/clusters[/NAME]  The same information as JSON.
-    POST /login, /logout          Set or delete the session cookie.
-    GET  /static/NAME             The bundled style sheet, script and icon.
-
 No route changes server state. The response headers forbid third-party content, framing and the caching of pages. An
 unauthenticated request receives a 401 response, with a login form for pages or a JSON error for the API.
 """
@@ -103,7 +97,6 @@ class StatusPageApp:
         await self._select_handler(scope)(scope, receive, _with_security_headers(send))
 
     def _select_handler(self, scope: Scope) -> ASGIApp:
-        """Return the router if the request is allowed, or an error response otherwise."""
         request = Request(scope)
         if not self._authenticator.is_host_allowed(request.headers.get("host", "")):
             text = "Without a token, the status page accepts only local host names, such as localhost."
@@ -141,7 +134,6 @@ class StatusPageApp:
         return JSONResponse(cluster_document(state, self._leadership, now=self._clock.now()).to_dict())
 
     async def login(self, request: Request) -> Response:
-        """Set a session cookie if the submitted token is correct."""
         if request.method != "POST":
             return RedirectResponse(f"{self._base}/", status_code=303)
         session = self._authenticator.create_session(await _read_form_token(request))
@@ -186,7 +178,6 @@ class StatusPageApp:
         return self._error_response(request, status, title, text, headers)
 
     async def handle_unexpected_error(self, request: Request, error: Exception) -> Response:
-        """Log an unexpected exception and return a 500 response."""
         self._events.emit("page.failed", level="error", error=f"{type(error).__name__}: {error}", path=request.url.path)
         text = (
             "This is a bug in etcd-dr. For details, search the operator's log for the event page.failed. To check "
@@ -250,7 +241,6 @@ def _with_security_headers(send: Send) -> Send:
 
 
 async def _read_form_token(request: Request) -> str:
-    """Return the token from the login form, or an empty string if the form is malformed or has no token."""
     body = b""
     async for chunk in request.stream():
         body += chunk

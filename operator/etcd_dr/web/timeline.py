@@ -1,7 +1,7 @@
 """Lay out the timeline of restore points on a cluster's status page.
 
 Positions are percentages, so the SVG needs no inline styles. Each verification status has its own lane and shape, so
-the timeline does not rely on color. The change log is a bar above the lanes, and every gap in it is a hollow box.
+the timeline does not rely on color.
 """
 
 from __future__ import annotations
@@ -44,8 +44,6 @@ class TimelineMark:
 
 @dataclass(frozen=True, slots=True)
 class TimelineLane:
-    """One row of the timeline. `kind` determines the row's label and the shape of its marks."""
-
     kind: str
     marks: tuple[TimelineMark, ...]
 
@@ -76,7 +74,6 @@ def _default_range(snapshots: Sequence[Snapshot], now: datetime) -> str:
 def build_timeline(
     snapshots: Sequence[Snapshot], *, now: datetime, range_name: str, changes: ChangeLogStatus | None = None
 ) -> RestorePointTimeline:
-    """Build the timeline. If `range_name` is not recognized, use the shortest range that has enough snapshots."""
     if range_name not in RANGES:
         range_name = _default_range(snapshots, now)
     length = RANGES[range_name]
@@ -136,7 +133,6 @@ def _snapshot_tooltip(snapshot: Snapshot) -> str:
 
 
 def _ticks(range_start: datetime, now: datetime) -> list[tuple[datetime, str]]:
-    """Return about six axis ticks at round times, as (timestamp, label) pairs."""
     span = now - range_start
     step = next((interval for interval in _TICK_INTERVALS if span / interval <= _MAX_TICKS), _TICK_INTERVALS[-1])
     midnight = range_start.astimezone(UTC).replace(hour=0, minute=0, second=0, microsecond=0)
@@ -152,7 +148,6 @@ def _ticks(range_start: datetime, now: datetime) -> list[tuple[datetime, str]]:
 
 
 def snapshot_lane(snapshot: Snapshot) -> str:
-    """Return the snapshot's timeline lane: `unsigned`, `damaged`, `unproven` or its verification level."""
     if not snapshot.signature.is_acceptable:
         return "unsigned"
     if snapshot.is_damaged:

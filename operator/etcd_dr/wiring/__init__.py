@@ -98,7 +98,6 @@ def layout_of(section: StoreSection, cluster: str) -> ClusterLayout:
 
 
 def open_leases(section: KubernetesSection, clusters: Iterable[str]) -> Leases:
-    """Create the client for the operator's Leases. Raises ConfigError if no Kubernetes API is configured."""
     from etcd_dr.adapters.kubernetes.leases import KubernetesLeases
     from etcd_dr.adapters.kubernetes.login import open_api
 
@@ -110,10 +109,7 @@ def open_leases(section: KubernetesSection, clusters: Iterable[str]) -> Leases:
 def open_request_api(
     context: Context, *, holder: str, kubeconfig: Path | None, kube_context: str | None, namespace: str | None
 ) -> KubernetesRequestApi:
-    """Create the client for etcd-dr's custom resources. The caller must close it.
-
-    Raises ConfigError if no Kubernetes API is configured.
-    """
+    """Create the client for etcd-dr's custom resources. The caller must close it."""
     from etcd_dr.adapters.kubernetes.login import open_api
     from etcd_dr.adapters.kubernetes.requests import KubernetesRequestApi
 
@@ -152,10 +148,6 @@ def open_object_server(
 
 
 def load_value_decryptor(encryption_config: Path, on_closed: OnDecryptionFailure | None = None) -> DecryptValue:
-    """Return a function that decrypts values with the given EncryptionConfiguration.
-
-    The optional callback is notified of each value that cannot be decrypted.
-    """
     from etcd_dr.adapters.kubernetes.encryption import read_encryption_config
 
     return read_encryption_config(encryption_config, on_failure=on_closed).decrypt

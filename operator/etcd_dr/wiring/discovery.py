@@ -124,7 +124,6 @@ class ClusterDetector:
         return target.replace(control_plane=self._control_plane(discovery.nodes))
 
     def unreachable_endpoints(self, nodes: Sequence[DiscoveredNode]) -> list[str]:
-        """Return the client URLs of inspected nodes that can be reached neither directly nor through ssh."""
         unreachable = []
         for node in nodes:
             endpoint = _endpoint_of(node)
@@ -151,7 +150,6 @@ class ClusterDetector:
         return target.replace(etcd=self._with_tunnels(etcd.model_copy(update=settings), discovery.nodes))
 
     def _endpoints(self, discovery: NodeDiscoveryResult) -> list[str]:
-        """Return the configured endpoints, and one client URL for each member that they do not cover."""
         endpoints = list(self._configured_endpoints)
         configured_hosts = set(routable_hosts(endpoints))
         is_local_configured = any(map(is_loopback, endpoints))
@@ -172,7 +170,6 @@ class ClusterDetector:
         return list(dict.fromkeys(endpoints))
 
     def _client_tls(self, nodes: Sequence[DiscoveredNode]) -> ClientTls:
-        """Return the TLS files of the first node that has a client certificate, preferring this host."""
         for node in sorted(nodes, key=lambda node: not node.is_local):
             if node.setup is not None and (self._tls is None or self._tls.cert is None):
                 with suppress(NodeError):
@@ -247,7 +244,6 @@ def _section_of(node: DiscoveredNode) -> NodeSection:
 
 
 def _endpoint_of(node: DiscoveredNode) -> Endpoint | None:
-    """Return the client URL that an inspected node advertises."""
     url = preferred_url(node.setup.launch.client_urls) if node.setup is not None else None
     with suppress(ConfigError):
         return parse_endpoint(url) if url is not None else None

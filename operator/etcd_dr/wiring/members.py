@@ -1,9 +1,7 @@
-"""Builds the connections to a cluster's members and nodes from its configuration.
+"""Builds the connections to a cluster's members and nodes. Connections open on first use.
 
-Members are reached through the etcd API or Talos. Nodes are reached through ssh, Kubernetes or the Talos machine API.
-Connections open on first use.
-
-Adapters, workflows and the health and node models are imported on demand, so that snapshot commands do not load them.
+Functions raise ConfigError if the members or nodes that they need are not configured. Imports are deferred, so that
+snapshot commands load only the modules that they use.
 """
 
 from __future__ import annotations
@@ -58,17 +56,12 @@ _FORWARDED_SECONDS = 8.0
 
 
 def connect_etcd(section: EtcdSection, context: Context) -> GrpcEtcdConnector:
-    """Return a connector that reaches the members through the etcd API."""
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
 
     return GrpcEtcdConnector(section, clock=context.clock)
 
 
 def talos_nodes(section: TalosSection, context: Context, *, shares_connections: bool = False) -> TalosNodes:
-    """Return the Talos control-plane nodes without connecting to them.
-
-    If `shares_connections` is set, concurrent requests to a node use a single connection.
-    """
     from etcd_dr.adapters.talos.members import TalosNodes
 
     return TalosNodes(section, clock=context.clock, share_connections=shares_connections)
@@ -100,7 +93,6 @@ def check_members(target: Target, context: Context) -> None:
 
 
 def make_scratch(target: Target) -> ScratchSpace:
-    """Return the local scratch space for temporary, unencrypted copies of databases."""
     from etcd_dr.adapters.scratch import DirectoryScratch, MemoryScratch
 
     if not target.scratch:
@@ -122,10 +114,6 @@ class EmptyClusterObserver:
 def cluster_observer(
     target: Target, context: Context, *, total_seconds: float | None = None, nodes: TalosNodes | None = None
 ) -> ClusterObserver:
-    """Return an observer that queries all members concurrently.
-
-    `total_seconds` limits the duration of an observation. Pass `nodes` to share existing Talos connections.
-    """
     from etcd_dr.workflows.health.observe_cluster import ClusterObserver, ObserveOptions
 
     probe: MemberProbe
@@ -169,7 +157,6 @@ def _is_forwarded(target: Target) -> bool:
 
 
 def member_timeout_seconds(target: Target, section: Section, key: str) -> float:
-    """Return the timeout in the setting named `key`. The default is longer for tunneled connections."""
     timeout: timedelta = getattr(section, key)
     if key not in section.model_fields_set and _is_forwarded(target):
         return _FORWARDED_SECONDS
@@ -177,7 +164,6 @@ def member_timeout_seconds(target: Target, section: Section, key: str) -> float:
 
 
 def make_health_monitor(target: Target, context: Context, *, cluster: str) -> HealthMonitor:
-    """Return a monitor for repeated health checks of the cluster."""
     from etcd_dr.workflows.health.check_health import HealthMonitor
 
     has_only_backups = target.watch is not None and not target.has_members
@@ -209,7 +195,6 @@ def _pods_observer(target: Target, context: Context) -> PodsObserver | None:
 
 
 def mass_deletion_thresholds(target: Target) -> MassDeletionThresholds | None:
-    """Return the mass-deletion thresholds, or None if detection is disabled or another tool takes the snapshots."""
 
     section = target.tripwire
     if not section.enabled or target.watch is not None:
@@ -246,10 +231,7 @@ def with_machine_configs(target: Target, context: Context) -> Target:
 
 
 def open_control_plane(target: Target, context: Context) -> ControlPlane:
-    """Return the cluster's nodes without connecting to them. The caller must close the result.
-
-    Raises ConfigError if no nodes are configured.
-    """
+    """Return the cluster's nodes. The caller must close the result."""
     from etcd_dr.adapters.platforms import open_nodes
 
     section = target.require_control_plane()
@@ -302,10 +284,7 @@ def inspect_talos_nodes(
     snapshot_facts: SnapshotFacts | None,
     with_health: bool = True,
 ) -> TalosObservation:
-    """Inspect Talos nodes, and check the health of their members if `with_health` is set.
-
-    If `nodes` is empty, all known nodes are inspected. Raises ConfigError if Talos is not configured.
-    """
+    """Inspect the given Talos nodes, or all nodes if `nodes` is empty."""
     from etcd_dr.adapters.member_probe import SocketPortProbe
     from etcd_dr.adapters.talos.talosconfig import parse_client_identity
     from etcd_dr.workflows.nodes.examine import examine_talos
@@ -338,11 +317,7 @@ def inspect_talos_nodes(
 def inspect_hosts(
     target: Target, context: Context, *, nodes: Sequence[str], deadline: float, snapshot_facts: SnapshotFacts | None
 ) -> HostsObservation:
-    """Inspect nodes over ssh, and check the health of their members if etcd endpoints are configured.
-
-    `nodes` selects configured nodes by name or address. If it is empty, all nodes are inspected. Raises ConfigError if
-    no nodes are configured, and UsageError if a selected node is unknown.
-    """
+    """Inspect the given nodes over ssh, or all nodes if `nodes` is empty. An unknown node raises UsageError."""
     from etcd_dr.adapters.platforms import open_nodes
     from etcd_dr.workflows.nodes.examine import examine_hosts, select_nodes
 
@@ -367,10 +342,7 @@ def inspect_hosts(
 def inspect_unreachable_members(
     target: Target, context: Context, *, endpoints: Collection[str], names: Collection[str | None], deadline: float
 ) -> HostsObservation | TalosObservation:
-    """Inspect the nodes of unreachable members, or all nodes if none matches by address or name.
-
-    Raises ConfigError if no nodes are configured.
-    """
+    """Inspect the nodes of unreachable members, or all nodes if none matches by address or name."""
     from etcd_dr.workflows.nodes.examine import select_unreachable_nodes
 
     if target.talos is not None:
@@ -384,7 +356,6 @@ def inspect_unreachable_members(
 def _make_health_check(
     target: Target, context: Context, *, seconds: float, deadline: float, nodes: TalosNodes | None = None
 ) -> EtcdCheckOptions:
-    """Build the health check for `doctor`, which waits up to `seconds` per member and finishes before `deadline`."""
     from etcd_dr.workflows.nodes.examine import EtcdCheckOptions
 
     total = _HEALTH_CHECK_SHARE * deadline

@@ -47,7 +47,6 @@ if TYPE_CHECKING:
 
 
 def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> KitPorts:
-    """Return the dependencies for checking a break-glass kit. The decoder loads the private keys on demand."""
     from etcd_dr.adapters.identity_files import known_keys
     from etcd_dr.adapters.release_archive import extract_and_start
     from etcd_dr.adapters.restorer import EtcdutlRestorer
@@ -74,7 +73,6 @@ def kit_ports(target: Target, archive: Archive, environ: Mapping[str, str]) -> K
 
 
 def restore_check_ports(target: Target, archive: Archive, *, state_dir: Path) -> RestoreCheckPorts:
-    """Return the dependencies of `restore --dry-run`."""
     from etcd_dr.adapters.journal import free_bytes_for
     from etcd_dr.adapters.restorer import EtcdutlRestorer
     from etcd_dr.workflows.recovery.prerequisites import RestoreCheckPorts
@@ -99,8 +97,7 @@ def find_differences(
 ) -> tuple[EnvironmentDifference, ...]:
     """Compare the environment recorded in a snapshot with the current nodes and etcd credentials.
 
-    See `RestoreEnvironment` for `restores` and `put_back`. If `control_plane` is None, the target's nodes are opened
-    for the duration of the call. Raises Cancelled if the command is interrupted.
+    If `control_plane` is None, the target's nodes are opened for the duration of the call.
     """
     from etcd_dr.workflows.nodes.compare import RestoreEnvironment, compare_environment
 
@@ -136,7 +133,6 @@ def is_driven_by_talos(target: Target) -> bool:
 def assess_ports(
     target: Target, store: ObjectStore | None, context: Context, *, control_plane: ControlPlane | None
 ) -> AssessPorts:
-    """Return the dependencies of a recovery assessment. Sources that are not configured are None."""
     from etcd_dr.workflows.recovery.plan import AssessPorts
     from etcd_dr.workflows.recovery.talos_steps import ReadOnlyTalosControlPlane
 
@@ -161,7 +157,6 @@ def assess_ports(
 
 
 def recovery_limits(target: Target) -> RecoveryLimits:
-    """Return the recovery timeouts for the target's platform."""
     from etcd_dr.workflows.recovery.execution import RecoveryLimits, talos_recovery_limits
 
     if not is_driven_by_talos(target):
@@ -199,7 +194,6 @@ def recovery_journal(
 
 
 def recoveries_dir(state_dir: Path, cluster: str) -> Path:
-    """Return the local directory that contains a cluster's recoveries."""
     return state_dir.absolute() / cluster / "recoveries"
 
 
@@ -214,11 +208,9 @@ def recovery_ports(
     without_store: bool = False,
     trust_unsigned: Collection[str] = (),
 ) -> RecoveryPorts:
-    """Return the dependencies of `run_plan`, `resume_recovery` and `abort_recovery`.
+    """Return the dependencies for running, resuming or aborting a recovery.
 
-    If `without_store` is set, the recovery writes no lock, journal copy or new snapshot to the store. `trust_unsigned`
-    lists the IDs of recoveries to accept without a trusted signature. Raises ConfigError or FileUnreadable if a key or
-    certificate cannot be used.
+    If `without_store` is set, the recovery writes no lock, journal copy or new snapshot to the store.
     """
     from etcd_dr.adapters.journal import LocalWorkDirectories
     from etcd_dr.workflows.recovery.execution import RecoveryPorts

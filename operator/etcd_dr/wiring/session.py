@@ -105,10 +105,6 @@ class ConfiguredSessionDependencies:
 
 
 def parse_statements(lost: Sequence[str], intact: Sequence[str]) -> Mapping[str, UserDeclaration]:
-    """Parse the values of --lost and --intact, which can be comma-separated, into a statement per member name.
-
-    Raises UsageError if a member is declared both lost and intact.
-    """
     lost_names = _split_names(lost)
     intact_names = _split_names(intact)
     if both := set(lost_names) & set(intact_names):
@@ -126,10 +122,6 @@ def _split_names(values: Sequence[str]) -> list[str]:
 
 
 def parse_plan_choice(flags: RecoveryPlanOptions) -> RecoveryChoice:
-    """Convert command options to a recovery choice. Specifying a snapshot implies the restore method.
-
-    Raises UsageError if the options conflict.
-    """
     names_snapshot = any(value is not None for value in (flags.snapshot, flags.at, flags.revision))
     method = None
     if flags.way:

@@ -86,7 +86,6 @@ class ConfiguredToolset:
 
     @cached_property
     def archive(self) -> Archive:
-        """The cluster's snapshot archive, bound to this toolset's context."""
         if self._archive is None:
             raise AssertionError("the workflow requires a store, but none was provided")
         return self._archive.with_context(self.context)
@@ -105,7 +104,6 @@ class ConfiguredToolset:
 
     @cached_property
     def connector(self) -> EtcdConnector:
-        """The connector for taking snapshots, which uses either the etcd API or Talos."""
         return connect_members(self._target, self.context, for_snapshots=True)
 
     @cached_property
@@ -179,11 +177,7 @@ class ConfiguredToolset:
 def make_encoder(
     encryption: EncryptionSection, compression: CompressionSection, *, tools: ToolsSection | None = None
 ) -> EnvelopeEncoder:
-    """Return the encoder for new snapshots. Raises FileUnreadable or RecipientInvalid for an unusable recipient.
-
-    If `tools` is given, the external programs that the recipients require are tested too, which can raise ToolMissing
-    or ToolFailed.
-    """
+    """Return the encoder for new snapshots. If `tools` is given, test the programs that the recipients require."""
     from etcd_dr.adapters.codec import EnvelopeEncoder, parse_recipients, read_recipients_files
 
     recipients = (
@@ -200,20 +194,12 @@ def make_encoder(
 
 
 def make_decoder(encryption: EncryptionSection, *, tools: ToolsSection) -> EnvelopeDecoder:
-    """Return a decoder for the configured private keys. `tools` locates any programs that the keys require.
-
-    Raises FileUnreadable or RecipientInvalid if a key file is unusable.
-    """
     from etcd_dr.adapters.codec import EnvelopeDecoder, read_identity_files
 
     return EnvelopeDecoder(read_identity_files(encryption.identity_files), tools=tools.directories)
 
 
 def _companion_request(target: Target, context: Context) -> CompanionRequest | None:
-    """Return the sources of the companion files to store with each snapshot, or None if there are none.
-
-    Raises ConfigError if files are requested from the nodes, but no nodes are configured.
-    """
     from etcd_dr.adapters.companions import LocalCompanionSource, NodeCompanionSource
     from etcd_dr.workflows.companions import CompanionRequest
 
@@ -241,7 +227,6 @@ def _companion_request(target: Target, context: Context) -> CompanionRequest | N
 
 
 def _key_files(target: Target) -> KeyFiles:
-    """Return the parser for EncryptionConfiguration files, and the configured local file if there is one."""
     from etcd_dr.adapters.companions import LocalCompanionSource
     from etcd_dr.workflows.snapshots.key_files import KeyFiles
 
@@ -255,10 +240,6 @@ def _key_files(target: Target) -> KeyFiles:
 
 
 def snapshot_limits(target: Target) -> SnapshotLimits:
-    """Return the timeouts and limits for taking a snapshot.
-
-    If the members are reachable only through Talos, their hashes are computed from copies of their databases.
-    """
     section = target.snapshot
     total_timeout = target.snapshot.total_timeout
     talos = target.talos
@@ -280,10 +261,6 @@ def snapshot_limits(target: Target) -> SnapshotLimits:
 
 
 def etcd_programs(target: Target, environ: Mapping[str, str] = os.environ) -> EtcdPrograms:
-    """Return a finder for etcd binaries.
-
-    It searches the configured directories first, then the directories from the environment, and then PATH.
-    """
     from etcd_dr.adapters.etcd_programs import InstalledPrograms, tool_directories_from_environment
 
     directories = [*target.tools.directories, *tool_directories_from_environment(environ)]
@@ -291,7 +268,6 @@ def etcd_programs(target: Target, environ: Mapping[str, str] = os.environ) -> Et
 
 
 def make_member_host(programs: EtcdPrograms, context: Context) -> MemberHost:
-    """Return a host that runs temporary etcd members on this machine."""
     from etcd_dr.adapters.etcd.client import GrpcEtcdConnector
     from etcd_dr.adapters.local_cluster.certificates import TlsFiles
     from etcd_dr.adapters.local_cluster.single_member import TemporaryMemberHost
@@ -307,7 +283,6 @@ def make_member_host(programs: EtcdPrograms, context: Context) -> MemberHost:
 def make_scan_request(
     target: Target, *, taken_by: str, newest: int, at_once: int, token_file: Path | None = None
 ) -> BackupScanRequest:
-    """Build the request for a scan of external backups. Raises FileUnreadable if the token file cannot be read."""
     from etcd_dr.workflows.external_backups.scan import BackupScanRequest
 
     section = target.watch
@@ -335,7 +310,6 @@ def _read_token(file: Path) -> str:
 
 
 def rehearsal_ports(target: Target, context: Context, *, environ: Mapping[str, str]) -> RehearsalPorts:
-    """Return the dependencies for rehearsing an upgrade on this machine."""
     from etcd_dr.adapters.local_cluster.single_member import NetworkNamespaceHost
     from etcd_dr.workflows.upgrades.rehearse import RehearsalPorts
 

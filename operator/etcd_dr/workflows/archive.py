@@ -62,7 +62,6 @@ class IndexState:
         self.head: LoadedRecord[IndexHead] | None = None
         """The header of the stored index, or None if this process built the current index."""
         self.unsaved_count = 0
-        """The number of entries that have not been written to the store."""
         self.unindexable: set[str] = set()
         """The listing digests of the folders that were read but cannot be indexed."""
 
@@ -119,21 +118,16 @@ class Archive:
         return replace(self, context=context)
 
     def size_of(self, key: str) -> int | None:
-        """Return an object's size in bytes, or None if it does not exist. Raises StoreError."""
         try:
             return self.store.head(key).size_bytes
         except ObjectMissing:
             return None
 
     def read(self, kind: type[Record], key: str, *, limit_bytes: int = MAX_MANIFEST_BYTES) -> LoadedRecord[Record]:
-        """Read the record at `key`. Raises ObjectMissing or another StoreError."""
         return LoadedRecord(self, kind, key, self.store.get(key, limit_bytes=limit_bytes))
 
     def write(self, key: str, record: StoredRecord | BaseModel, *, if_absent: bool = False) -> SignedRecord:
-        """Sign a record if a signing key is configured, write it, and return its stored form.
-
-        Raises ObjectExists or another StoreError. Signing errors are propagated.
-        """
+        """Write a record, signed if a signing key is configured, and return its stored form."""
         signed = self.store.signatures.sign(canonical_json(record), record_path=self.layout.signing_path(key))
         self.store.put(key, signed, if_absent=if_absent)
         self.cache.has_changed_snapshots |= key.startswith((self.layout.snapshots, self.layout.removed))
@@ -160,7 +154,6 @@ class Archive:
         return existing
 
     def emit(self, event: str, *, level: Level = "info", **fields: str | int | float | bool | None) -> None:
-        """Log an event that includes the cluster name."""
         self.context.events.emit(event, level=level, cluster=self.cluster, **fields)
 
 
@@ -246,7 +239,6 @@ class TrustedAttestation:
     folder: str
 
     def signature_for(self, loaded: LoadedRecord[Any]) -> SignatureCheck:
-        """Return the attestation's signature check if it covers the record, and otherwise the record's own check."""
         record_signature = loaded.signature
         digest = self.attestation.objects.get(loaded.key.removeprefix(self.folder))
         return self.signature if digest is not None and digest.hex == loaded.object_digest else record_signature
@@ -264,11 +256,9 @@ class ParallelReader:
         self._consecutive_failures = 0
 
     def read_start(self, key: str, *, max_bytes: int) -> bytes:
-        """Read the start of an object, as `read_object_start` does. Raises StoreError."""
         return self.request(key, lambda: read_object_start(self.store, key, max_bytes=max_bytes))
 
     def request(self, key: str, read: Callable[[], ResultT]) -> ResultT:
-        """Call `read` and track its latency and failures. Raises StoreUnreachable if the store stopped responding."""
         if self._consecutive_failures >= _PARALLEL_READS:
             raise StoreUnreachable(
                 "the request was skipped because the store stopped responding", subject=self.store.url(key)
@@ -320,7 +310,6 @@ class RecordReader(ParallelReader):
         return loaded
 
     def read_uncached(self, kind: type[Record], key: str) -> LoadedRecord[Record]:
-        """Read a record by key, bypassing the cache."""
         return self.request(key, lambda: self.archive.read(kind, key))
 
     def read_attestation(self, stored: StoreEntry | None) -> TrustedAttestation | None:
@@ -378,7 +367,6 @@ def _read_newest(archive: Archive) -> NewestSnapshots:
 
 
 def read_unreferenced_snapshots(archive: Archive) -> tuple[EarlierSnapshot, ...]:
-    """Return the signed snapshots that no manifest references yet, or an empty tuple if the store fails."""
     try:
         return _read_newest(archive).snapshots
     except StoreError:
@@ -386,7 +374,6 @@ def read_unreferenced_snapshots(archive: Archive) -> tuple[EarlierSnapshot, ...]
 
 
 def record_newest_snapshot(archive: Archive, manifest: Manifest, signed: SignedRecord) -> None:
-    """Add a committed snapshot to `newest.json`, and remove the entries that its manifest references."""
     signatures = archive.store.signatures
     layout = archive.layout
     signing_path = layout.signing_path(layout.manifest(manifest.snapshot_id))

@@ -1,11 +1,6 @@
 """Finds the clusters in a store and selects the cluster that a command applies to.
 
-An explicit cluster name takes precedence. A store URL that points to a cluster's folder, as printed in command output,
-selects both the store and the cluster. If the store contains one cluster, that cluster is used. If it contains several,
-some commands can select one by the etcd cluster ID that the members report. Otherwise the user must specify the
-cluster.
-
-Most commands import this module, so keep its imports light.
+An explicit cluster name takes precedence. Most commands import this module, so keep its imports light.
 """
 
 from __future__ import annotations
@@ -49,10 +44,9 @@ _MAX_MARKER_BYTES = 64 << 10
 
 
 def choose_store(target: Target, *, open_store: Callable[[StoreSection], ObjectStore]) -> Target:
-    """Return the target, with its store URL split into store and cluster if the URL points to a cluster's folder.
+    """Split a store URL that points to a cluster's folder into the store and the cluster.
 
-    The store is opened temporarily if only a listing can determine this. Raises ConfigError if no store is configured,
-    StoreMisconfigured if the URL is ambiguous, and UsageError if it points to another cluster's folder.
+    Raises StoreMisconfigured if the URL is ambiguous, and UsageError if it points to another cluster's folder.
     """
     section = target.require_store()
     if target.store_doubt is not None:
@@ -110,10 +104,7 @@ def choose_cluster(
 
 
 def _query_cluster_id(connector: EtcdConnector, *, deadline: float) -> int | None:
-    """Return the etcd cluster ID that the endpoints report, or None if none responds or they disagree.
-
-    The endpoints are queried in parallel, each with a timeout of `deadline` seconds.
-    """
+    """Return None if no endpoint responds within `deadline` seconds, or if the endpoints disagree."""
 
     def query(endpoint: str) -> int | None:
         with closing(connector.connect(endpoint)) as member:
@@ -130,10 +121,6 @@ def _query_cluster_id(connector: EtcdConnector, *, deadline: float) -> int | Non
 def _find_by_cluster_id(
     store: ObjectStore, context: Context, *, prefix: str, names: tuple[str, ...], etcd_cluster_id: str
 ) -> tuple[str, ...]:
-    """Return the names of the clusters whose `cluster.json` lists this etcd cluster ID.
-
-    Invalid markers are skipped. Raises StoreError.
-    """
 
     def owns(name: str) -> bool:
         marker, _ = try_read_marker(Archive(store, ClusterLayout(prefix=prefix, cluster=name), context))
@@ -154,7 +141,6 @@ def _ambiguous_cluster_error(store: ObjectStore, prefix: str, names: tuple[str, 
 
 
 def find_clusters(store: ObjectStore, *, prefix: str) -> tuple[str, ...]:
-    """Return the sorted names of the clusters under `prefix`, ignoring folders with invalid names."""
     return tuple(sorted(filter(is_cluster_name, store.list_folders(_clusters_folder(prefix)))))
 
 
@@ -173,10 +159,9 @@ def _clusters_folder(prefix: str) -> str:
 def find_nearby_clusters(
     store: ObjectStore, *, prefix: str, cluster: str, levels: int = 3
 ) -> tuple[ClusterLayout, ...]:
-    """Search near `prefix` for other clusters with snapshots, to suggest them when `cluster` has none.
+    """Search near `prefix` for clusters to suggest when `cluster` has no snapshots.
 
-    The search covers `prefix` and up to `levels` levels of subfolders. If it finds nothing, the parent folder and its
-    direct subfolders are searched. Folders that cannot be listed are skipped, because the result is only a hint.
+    Folders that cannot be listed are skipped, because the result is only a hint.
     """
     search_roots = [(prefix, levels), (prefix.rpartition("/")[0], 1)] if prefix else [(prefix, levels)]
     for root, depth in search_roots:
@@ -189,7 +174,6 @@ def find_nearby_clusters(
 
 
 def _search_clusters(store: ObjectStore, root: str, levels: int) -> Iterator[ClusterLayout]:
-    """Yield the clusters that have snapshots, using a breadth-first search of a limited number of folders."""
     queue = deque([(root, levels)])
     for _ in range(_MAX_SEARCHED_FOLDERS):
         if not queue:
@@ -208,10 +192,6 @@ def _search_clusters(store: ObjectStore, root: str, levels: int) -> Iterator[Clu
 
 
 def try_read_marker(archive: Archive) -> tuple[ClusterMarker | None, Failure | None]:
-    """Return the cluster marker and None, or None and the failure if the marker is invalid.
-
-    Both values are None if there is no marker yet. Raises StoreError.
-    """
     try:
         return read_marker(archive), None
     except ManifestInvalid as error:
@@ -219,7 +199,6 @@ def try_read_marker(archive: Archive) -> tuple[ClusterMarker | None, Failure | N
 
 
 def read_marker(archive: Archive) -> ClusterMarker | None:
-    """Return the cluster marker, or None if it does not exist. See `load_marker_record` for the errors."""
     loaded = load_marker_record(archive)
     return loaded.record if loaded is not None else None
 

@@ -51,17 +51,14 @@ _MAX_ARCHIVE_BYTES = 256 << 20  # The archive is held in memory, so the size in 
 
 @dataclass(frozen=True, slots=True)
 class CompanionRequest:
-    """The sources and settings for collecting a snapshot's companion files."""
-
     sources: Sequence[CompanionSource]
     settings: CompanionsSection = field(default_factory=CompanionsSection)
 
 
 def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: Context) -> GatheredFiles:
-    """Collect the companion files from all sources.
+    """Collect the files.
 
-    Raises ConfigError if they would be stored unencrypted without permission, FileUnreadable if a required file is
-    missing, or Cancelled.
+    Raises ConfigError if required encryption is off, or FileUnreadable if a required file is missing.
     """
     settings = request.settings
     if not settings.allow_unencrypted and not any(stage.name == "age" for stage in encoder.stages):
@@ -96,10 +93,6 @@ def gather_companions(request: CompanionRequest, *, encoder: Encoder, context: C
 def store_companions(
     archive: Archive, snapshot_id: SnapshotId, gathered: GatheredFiles, *, encoder: Encoder
 ) -> CompanionsFacts:
-    """Upload and verify the companion files of an uncommitted snapshot, and return their metadata for the manifest.
-
-    Raises StoreError or Cancelled.
-    """
     plain = pack(gathered.files)
     pieces: list[bytes] = []
     encoder.encode(iter([plain]), pieces.append)
@@ -124,7 +117,6 @@ def store_companions(
 
 
 def check_companions(archive: Archive, snapshot_id: SnapshotId, facts: CompanionsFacts) -> ReadBackResult:
-    """Check the stored companion archive against its recorded size and digest. Raises Cancelled."""
     key = archive.layout.companions(snapshot_id)
     return read_back(archive, key, digest=facts.stored_digest, size_bytes=facts.stored_size_bytes)
 
@@ -132,11 +124,7 @@ def check_companions(archive: Archive, snapshot_id: SnapshotId, facts: Companion
 def read_companions(
     archive: Archive, snapshot_id: SnapshotId, facts: CompanionsFacts, *, decoder: Decoder
 ) -> tuple[CompanionFile, ...]:
-    """Download and decode a snapshot's companion files, and return them sorted by name.
-
-    Raises SnapshotDamaged if a checksum differs or the archive is invalid. Also raises IdentityMissing,
-    DecryptionFailed or StoreError.
-    """
+    """Return the companion files sorted by name. Raises SnapshotDamaged if the archive is damaged."""
     key = archive.layout.companions(snapshot_id)
     subject = archive.store.url(key)
     if max(facts.plain_size_bytes, facts.stored_size_bytes) > _MAX_ARCHIVE_BYTES:
@@ -158,10 +146,7 @@ def _digest(body: bytes) -> Digest:
 
 
 def extract_companions(files: Sequence[CompanionFile], directory: Path, *, sink: FileSink) -> tuple[Path, ...]:
-    """Write the files to a new directory, with one subdirectory per node, and return their paths.
-
-    Raises LocalStorageFull, FileUnreadable or an error from `check_new_directory`.
-    """
+    """Write the files to a new directory, with one subdirectory per node."""
     for file in files:
         parse_name(file.name)
     check_new_directory(directory)
@@ -179,10 +164,9 @@ def extract_companions(files: Sequence[CompanionFile], directory: Path, *, sink:
 def find_missing_companions(
     plane: ControlPlane, facts: CompanionsFacts | None, *, deadline: float
 ) -> Mapping[str, tuple[str, ...]]:
-    """Return the absolute paths of the companion files that are missing from each node.
+    """Return the missing absolute paths by node, omitting nodes that are unreachable or have all files.
 
-    Only the existence of each file is checked. Nodes that are unreachable or have all files are omitted. `deadline` is
-    the timeout for each file in seconds.
+    `deadline` is the timeout for each file in seconds.
     """
     if facts is None:
         return {}

@@ -30,14 +30,12 @@ def read_maintenance_record(archive: Archive) -> MaintenanceRecord:
 
 
 def try_read_maintenance_record(archive: Archive) -> MaintenanceRecord:
-    """Return the maintenance record, or an empty record if it cannot be read."""
     with suppress(StoreError, ManifestVersionUnknown):
         return read_maintenance_record(archive)
     return MaintenanceRecord()
 
 
 def write_maintenance_record(archive: Archive, record: MaintenanceRecord) -> None:
-    """Overwrite the maintenance record. Raises StoreError."""
     archive.store.put(archive.layout.maintenance, canonical_json(record), if_absent=False)
 
 

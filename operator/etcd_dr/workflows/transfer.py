@@ -4,10 +4,7 @@ Partial data is never accepted. A stream needs a valid trailing checksum, an upl
 must match the digests in the manifest.
 
 Every upload is read back, which is the `stored` verification level. A missing or different object fails the
-verification, and any other read error makes it inconclusive. The uploader compares GMAC tags (`_Gmac`). Later readers
-use the SHA-256 digest in the manifest.
-
-Uploaded data becomes a snapshot only when its manifest is written. Otherwise `sweep_uploads` deletes it.
+verification, and any other read error makes it inconclusive.
 """
 
 from __future__ import annotations
@@ -98,7 +95,6 @@ class ReadBackResult:
     digest: Digest | None = None
 
     def to_verification(self, *, at: datetime, plain_digest: Digest | None = None) -> Verification:
-        """Convert the result to a verification record. `plain_digest` is the digest of the decoded data, if known."""
         return Verification(
             level=VerificationLevel.STORED,
             result=self.result,
@@ -113,8 +109,6 @@ class ReadBackResult:
 
 
 class _HashedChunks:
-    """An iterable that hashes and counts the bytes of a stored object as they are read."""
-
     def __init__(self, chunks: Iterator[bytes]) -> None:
         self._chunks = chunks
         self._sha256 = hashlib.sha256()
@@ -127,7 +121,6 @@ class _HashedChunks:
             yield chunk
 
     def compare(self, *, digest: Digest, size_bytes: int) -> ReadBackResult:
-        """Consume the remaining chunks, and compare the object with the expected size and digest."""
         for _ in self:
             pass
         actual_digest = Digest.of_sha256(self._sha256.digest())
@@ -151,11 +144,7 @@ def _matching_result(size_bytes: int, digest: Digest) -> ReadBackResult:
 def read_back(
     archive: Archive, key: str, *, digest: Digest, size_bytes: int, report_progress: bool = False
 ) -> ReadBackResult:
-    """Read an object and compare it with the expected size and digest.
-
-    Store errors are reported in the result. If `report_progress` is set, the bytes count toward the progress of the
-    current phase. Raises Cancelled.
-    """
+    """Compare an object with the expected size and digest. Store errors are reported in the result."""
     try:
         with archive.store.read(key) as chunks:
             hashed = _HashedChunks(archive.context.track_chunks(chunks, report_progress=report_progress))
@@ -165,7 +154,6 @@ def read_back(
 
 
 def read_error_result(error: StoreError) -> ReadBackResult:
-    """Convert a read error to a result, which is failed if the object is missing and inconclusive otherwise."""
     if isinstance(error, ObjectMissing):
         return ReadBackResult(VerificationResult.FAILED, "the object is missing", "stored.missing")
     return ReadBackResult(VerificationResult.INCONCLUSIVE, f"cannot read the object: {error.message} ({error.code})")
@@ -289,9 +277,9 @@ class DecodedSnapshot:
     decode_error: SnapshotDamaged | None = None
 
     def problem(self, manifest: Manifest) -> SnapshotDamaged | None:
-        """Return an error if the data does not match the manifest, or None if it matches.
+        """Return any mismatch with the manifest.
 
-        A mismatch in the stored bytes takes precedence, because it is the cause of any decoding error.
+        The stored bytes take precedence, because their damage causes decoding errors.
         """
         detail = self.stored.detail
         if not self.stored.finding:
@@ -322,10 +310,7 @@ def read_plain(
     phase_name: str,
     skip_plain_digest: bool = False,
 ) -> DecodedSnapshot:
-    """Decode a stored snapshot to `write`, and raise SnapshotDamaged if it does not match the manifest.
-
-    `phase_name` labels the progress display. See `decode_stored` for the other parameters and errors.
-    """
+    """Run `decode_stored`, and raise SnapshotDamaged if the data does not match the manifest."""
     with archive.context.phase(phase_name, total_bytes=manifest.stored_size_bytes):
         decoded = decode_stored(archive, manifest, write, decoder=decoder, skip_plain_digest=skip_plain_digest)
     if (problem := decoded.problem(manifest)) is not None:
@@ -400,9 +385,7 @@ def fetch_snapshot(
 ) -> FetchedSnapshot:
     """Download and decode a snapshot to a file (mode 0600) that `etcdutl snapshot restore` accepts.
 
-    Raises UsageError if the file exists and `overwrite` is not set. Also raises SnapshotDamaged, StoreError,
-    IdentityMissing, DecryptionFailed, UnsupportedFormat, LocalStorageFull or Cancelled. A failure leaves no partial
-    file.
+    A failure leaves no partial file. See `read_plain` for the download errors.
     """
     expected_bytes = manifest.database.size_bytes
     with atomic_file(files, destination, overwrite=overwrite, expected_bytes=expected_bytes) as part:

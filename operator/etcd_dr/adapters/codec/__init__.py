@@ -1,7 +1,6 @@
 """Compress snapshots with zstd and encrypt them with age, in a single streaming pass.
 
-The standard `zstd` and `age` programs can decode the output (docs/decisions.md, 5). Decoding processes the recorded
-stages in reverse order. For a database with the `no-trailer` stage, it also appends etcd's SHA-256 trailer.
+The standard `zstd` and `age` programs can decode the output (docs/decisions.md, 5).
 """
 
 from __future__ import annotations
@@ -45,11 +44,8 @@ _CHUNK_BYTES = 1 << 20  # call overhead becomes measurable below about 64 KiB
 class EnvelopeEncoder:
     """Compresses and encrypts a stream.
 
-    Compression is disabled if `zstd_level` is None, and encryption is disabled if there are no recipients. Each zstd
-    frame includes a content checksum.
-
-    `threads` is the number of compression workers, which use a few MiB each. With 0, compression runs in the calling
-    thread. The `tools` directories are searched before PATH for `age` and its plugins.
+    Compression is disabled if `zstd_level` is None, and encryption is disabled if there are no recipients. With
+    `threads=0`, compression runs in the calling thread. Each worker thread uses a few MiB.
     """
 
     def __init__(
@@ -66,7 +62,6 @@ class EnvelopeEncoder:
         self._program = AgeProgram(tuple(tools))
 
     def check_tools(self) -> None:
-        """Raise ToolMissing or ToolFailed if a program that the recipients require is missing or does not work."""
         if age.needs_program(self._recipients):
             self._program.check_recipients([recipient.text for recipient in self._recipients])
 
@@ -98,10 +93,7 @@ def _compress(chunks: Iterator[bytes], level: int, threads: int) -> Iterator[byt
 
 
 class EnvelopeDecoder:
-    """Decrypts and decompresses snapshots written by `EnvelopeEncoder` or by other backup tools.
-
-    The `tools` directories are searched before PATH for `age` and its plugins.
-    """
+    """Decrypts and decompresses snapshots written by `EnvelopeEncoder` or by other backup tools."""
 
     def __init__(self, identities: Iterable[AgeIdentity] = (), *, tools: Iterable[Path] = ()) -> None:
         self._identities = tuple(identities)
@@ -168,10 +160,7 @@ class EnvelopeDecoder:
 
 
 class _DecodedOutput:
-    """Buffers decoded data into larger writes and enforces a size limit.
-
-    If `adds_trailer` is set, the SHA-256 digest of the data is appended, as in an etcd snapshot.
-    """
+    """Buffers decoded data, enforces a size limit and optionally appends etcd's SHA-256 trailer."""
 
     def __init__(self, write: Write, *, limit_bytes: int, subject: str, adds_trailer: bool = False) -> None:
         self._write = write

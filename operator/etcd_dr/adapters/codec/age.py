@@ -89,20 +89,19 @@ class NoMatchingIdentity(Exception):
 
 @dataclass(frozen=True, slots=True)
 class AgeProgram:
-    """A wrapper for the `age` program.
+    """Runs the `age` program, searching `directories` before PATH.
 
-    `directories` are searched before PATH for `age` and its plugins. A run succeeds only if `age` reads all input and
-    exits with status 0, so partial output is never accepted. Otherwise, the methods raise ToolMissing or ToolFailed.
+    Partial output is never accepted. Unless `age` reads all input and succeeds, the methods raise ToolMissing or
+    ToolFailed.
     """
 
     directories: tuple[Path, ...] = ()
 
     def check_recipients(self, recipients: Sequence[str]) -> None:
-        """Check that `age` and its plugins support these recipients by encrypting empty input."""
         self.encrypt(iter(()), lambda _data: None, recipients=recipients)
 
     def make_post_quantum_pair(self) -> tuple[str, str]:
-        """Generate a post-quantum key with `age-keygen`, and return the recipient and the identity."""
+        """Return a new post-quantum recipient and its identity."""
         program = shutil.which("age-keygen", path=self._search_path)
         if program is None:
             raise _missing_program_error("age-keygen")
@@ -117,7 +116,6 @@ class AgeProgram:
         return os.pathsep.join([*map(str, self.directories), os.environ.get("PATH", os.defpath)])
 
     def encrypt(self, chunks: Iterator[bytes], write: Write, *, recipients: Sequence[str]) -> None:
-        """Encrypt `chunks` and pass the output to `write`. Exceptions from `chunks` and `write` propagate."""
         arguments = [argument for recipient in recipients for argument in ("--recipient", recipient)]
         plugins = {plugin_of(recipient) for recipient in recipients}
         status, stderr = self._run(["--encrypt", *arguments], chunks, write, plugins=plugins)
@@ -125,11 +123,6 @@ class AgeProgram:
             raise _program_error(stderr, status, "encrypt")
 
     def decrypt(self, chunks: Iterator[bytes], write: Write, *, identities: Sequence[str], subject: str) -> None:
-        """Decrypt `chunks` and pass the output to `write`. Exceptions from `chunks` and `write` propagate.
-
-        Raises `NoMatchingIdentity` if no identity matches, SnapshotDamaged if the data is corrupt, and
-        UnsupportedFormat if the file requires a passphrase.
-        """
         plugins = {match[1].lower() for identity in identities if (match := _PLUGIN_IDENTITY.match(identity))}
         with memory_file("".join(f"{identity}\n" for identity in identities).encode()) as keys:
             arguments = ["--decrypt", "--identity", f"/dev/fd/{keys}"]
@@ -153,10 +146,6 @@ class AgeProgram:
         plugins: Collection[str],
         shared: tuple[int, ...] = (),
     ) -> tuple[int, str]:
-        """Run `age` and return its exit status and the tail of its standard error.
-
-        `plugins` lists the required plugins for the installation hint.
-        """
         program = shutil.which("age", path=self._search_path)
         if program is None:
             raise _missing_program_error(
@@ -199,7 +188,6 @@ def _program_error(stderr: str, status: int, operation: str) -> EtcdDrError:
 
 
 def _missing_program_error(name: str, *plugins: str) -> ToolMissing:
-    """Return the error for a missing program. The hint also lists the required `plugins`."""
     is_built_in = name.removeprefix("age-plugin-") in _BUILT_IN_KEY_TYPES
     required = ["age 1.3 or later"]
     if name.startswith("age-plugin-") and not is_built_in:
@@ -219,7 +207,7 @@ def _missing_program_error(name: str, *plugins: str) -> ToolMissing:
 
 @dataclass(frozen=True, slots=True)
 class AgeRecipient:
-    """A public key for encryption. `handle` is a pyrage recipient or an `ExternalAgeKey`."""
+    """A public key for encryption."""
 
     text: str
     handle: object = field(repr=False, compare=False)
@@ -237,7 +225,6 @@ class AgeIdentity:
 
 
 def parse_recipients(texts: Iterable[str]) -> tuple[AgeRecipient, ...]:
-    """Parse recipients in order and remove duplicates. Raises RecipientInvalid if an entry is invalid."""
     recipients: dict[str, AgeRecipient] = {}
     for number, text in enumerate(texts, start=1):
         recipient = _parse_recipient(text.strip(), location=f"encryption.recipients, entry {number}")
@@ -246,10 +233,6 @@ def parse_recipients(texts: Iterable[str]) -> tuple[AgeRecipient, ...]:
 
 
 def read_recipients_files(paths: Sequence[Path]) -> tuple[AgeRecipient, ...]:
-    """Read files that contain one recipient per line, like `age --recipients-file`.
-
-    Raises FileUnreadable if a file cannot be read, and RecipientInvalid if it is empty or has an invalid entry.
-    """
     recipients: dict[str, AgeRecipient] = {}
     for path in paths:
         file_recipients = [
@@ -263,10 +246,7 @@ def read_recipients_files(paths: Sequence[Path]) -> tuple[AgeRecipient, ...]:
 
 
 def read_identity_files(paths: Sequence[Path]) -> tuple[AgeIdentity, ...]:
-    """Read identity files, each of which contains either age identities or one SSH private key.
-
-    Raises FileUnreadable if a file cannot be read, and RecipientInvalid if it is empty or has an invalid entry.
-    """
+    """Read files that each contain either age identities or one SSH private key."""
     return tuple(identity for path in paths for identity in _read_identities(path))
 
 
@@ -323,10 +303,7 @@ def _read_identities(path: Path) -> Iterator[AgeIdentity]:
 
 
 def _find_recipient_comment(text: str, number: int) -> str:
-    """Return the public key from the comments directly above line `number`, or an empty string.
-
-    By convention, key generators write the public key in a comment above each identity.
-    """
+    """Return the public key that key generators write in a comment above each identity, or an empty string."""
     for line in reversed(text.splitlines()[: number - 1]):
         if not line.lstrip().startswith("#"):
             break
@@ -388,11 +365,7 @@ def _redact(error: Exception) -> Exception:
 
 
 def encrypt(chunks: Iterator[bytes], write: Write, *, recipients: Sequence[AgeRecipient], program: AgeProgram) -> None:
-    """Encrypt `chunks` and pass the output to `write` in 64 KiB blocks.
-
-    If any recipient requires the `age` program, it is used for all recipients and may raise ToolMissing or ToolFailed.
-    Exceptions from `chunks` and `write` propagate.
-    """
+    """Encrypt `chunks` and pass the output to `write` in 64 KiB blocks. Exceptions from both propagate."""
     if needs_program(recipients):
         program.encrypt(chunks, write, recipients=[recipient.text for recipient in recipients])
         return
@@ -402,7 +375,6 @@ def encrypt(chunks: Iterator[bytes], write: Write, *, recipients: Sequence[AgeRe
 
 
 def needs_program(keys: Iterable[AgeRecipient | AgeIdentity]) -> bool:
-    """Return whether any of the keys requires the `age` program."""
     return any(isinstance(key.handle, ExternalAgeKey) for key in keys)
 
 
@@ -415,12 +387,10 @@ def decrypt(
     encrypted_to: Sequence[str],
     subject: str,
 ) -> None:
-    """Decrypt binary or ASCII-armored `chunks`, and pass the output to `write` in 8 KiB blocks.
-
-    `encrypted_to` lists the file's known recipients for error messages.
+    """Decrypt binary or ASCII-armored `chunks` to `write`.
 
     Raises DecryptionFailed if no identity matches, SnapshotDamaged if the data is corrupt, and UnsupportedFormat if the
-    file requires a passphrase. Exceptions from `program`, `chunks` and `write` propagate.
+    file requires a passphrase.
     """
     external_identities = [
         identity.handle.text for identity in identities if isinstance(identity.handle, ExternalAgeKey)
@@ -490,10 +460,7 @@ class _PyrageStreams:
         self.writer = SimpleNamespace(write=write_calls.send, flush=write_calls.__next__)
 
     def run(self, function: Callable[..., object], keys: Sequence[AgeRecipient | AgeIdentity]) -> Exception | None:
-        """Call a pyrage streaming function and return its error, or None on success.
-
-        If a callback raised an exception, that exception is raised again instead.
-        """
+        """Call a pyrage streaming function and return its error, if any. Callback exceptions are raised instead."""
         failure: Exception | None = None
         try:
             function(self.reader, self.writer, [key.handle for key in keys])

@@ -79,7 +79,6 @@ def unwrap(head: bytes, identities: Sequence[AgeIdentity], *, subject: str) -> b
 
 
 def decrypt(chunks: Iterator[bytes], key: bytes, *, subject: str) -> Iterator[bytes]:
-    """Yield the plaintext of a complete age file, given its file key. Raises SnapshotDamaged."""
     buffer = bytearray()
 
     def fill(size_bytes: int) -> bool:

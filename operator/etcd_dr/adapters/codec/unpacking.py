@@ -27,17 +27,12 @@ _MAX_OUTPUT_BYTES = 1 << 20
 _ZSTD_WINDOW_BYTES = 128 << 20  # the limit of the zstd program without --long
 _XZ_MEMORY_BYTES = 256 << 20
 _ZLIB_WBITS = {"gzip": 31, "zlib": 15, "deflate": -15}
-"""The zlib `wbits` value for each format."""
 _CONTAINER_STAGES = frozenset({"zip", "tar", "padded", "framed"})
 UNPACKABLE_STAGES = _CONTAINER_STAGES | {"zstd", "gzip", "zlib", "bzip2", "xz"}
-"""The stage names that `make_unpacker` supports."""
 
 
 class Unpacker:
-    """Decompresses a stream incrementally with a zlib, bz2 or lzma decompressor.
-
-    `feed` and `finish` raise SnapshotDamaged or UnsupportedFormat if the input cannot be decompressed.
-    """
+    """Decompresses a stream incrementally with zlib, bz2 or lzma."""
 
     def __init__(
         self, subject: str, name: str, make_decompressor: Callable[[], Any], errors: tuple[type[Exception], ...]
@@ -73,7 +68,6 @@ class Unpacker:
             raise damaged_envelope_error(self._subject, self._name, "unexpected end of file")
 
     def _drain(self, data: bytes | memoryview) -> Iterator[bytes]:
-        """Yield the decompressed data, stopping at the end of the current frame."""
         while True:
             output = self._decompress(data, _MAX_OUTPUT_BYTES)
             if output:
@@ -172,10 +166,9 @@ def _make_stdlib_unpacker(subject: str, stage_name: str, compression: str) -> Un
 
 
 class RangeExtractor:
-    """Extracts one file from a streamed archive or other container.
+    """Extracts one file from a streamed archive.
 
-    An archive's index may come last, so the file's location must be known in advance. The stage parameters specify its
-    offset (`start`), its size (`bytes`) and the zip compression method (`method`).
+    The stage must specify the file's location, because an archive's index may come last.
     """
 
     def __init__(self, subject: str, stage: StageFacts) -> None:
@@ -218,7 +211,6 @@ class RangeExtractor:
 
 
 def make_unpacker(stage: StageFacts, subject: str) -> Unpacker | RangeExtractor:
-    """Create the unpacker for an encoding stage. Raises SnapshotDamaged if the stage parameters are invalid."""
     if stage.name in _CONTAINER_STAGES:
         return RangeExtractor(subject, stage)
     if stage.name == "zstd":

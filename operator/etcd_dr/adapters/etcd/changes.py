@@ -126,7 +126,6 @@ class GrpcChangeFeed:
         )
 
     def _revisions(self) -> Iterator[ReceivedChanges]:
-        """Yield batches of changes, switching temporarily to a fragmented watch when a response is too large."""
         fragmented = False
         while True:
             try:
@@ -195,7 +194,6 @@ class GrpcChangeFeed:
         return events, _FRAGMENT_FIELD in other_fields
 
     def _raise_if_terminated(self, response: rpc_pb2.WatchResponse) -> None:
-        """Raise the appropriate error if the response reports that the watch was compacted or canceled."""
         if response.compact_revision:
             raise RevisionUnavailable(
                 f"revision {self._next_revision} has been compacted (the member's history starts at revision "

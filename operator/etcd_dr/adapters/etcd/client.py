@@ -1,7 +1,6 @@
-"""gRPC clients for one etcd member, which convert responses into domain types.
+"""gRPC clients for one etcd member.
 
-Requests that modify the cluster are in a separate class, so that read-only code cannot send them. Credential files are
-read and validated again for each connection.
+Requests that modify the cluster are in a separate class, so that read-only code cannot send them.
 """
 
 from __future__ import annotations
@@ -42,8 +41,6 @@ from etcd_dr.ports.context import Clock
 
 
 class _GrpcEtcdClient:
-    """The base class for clients that own a connection to one member."""
-
     def __init__(self, connection: MemberConnection) -> None:
         self._connection = connection
         self._request = connection.request
@@ -103,11 +100,7 @@ class GrpcEtcdMember(_GrpcEtcdClient):
         return tuple(Alarm(row.memberID, kinds.get(row.alarm, f"UNKNOWN-{row.alarm}")) for row in response.alarms)
 
     def validate_downgrade(self, minor: str, *, deadline: float) -> None:
-        """Check that the cluster can be downgraded to a minor version such as `3.5`, without changing anything.
-
-        Raises EtcdError if etcd rejects the downgrade. The leader performs the check, which can pass even while a
-        member is down.
-        """
+        """Raise EtcdError if the leader would reject a downgrade to `minor`. This can pass while a member is down."""
         request = rpc_pb2.DowngradeRequest(action=rpc_pb2.DowngradeRequest.VALIDATE, version=minor)
         self._request("Downgrade", request, deadline)
 
@@ -236,7 +229,7 @@ class GrpcEtcdAdmin(_GrpcEtcdClient):
 
 
 class GrpcEtcdConnector:
-    """Creates gRPC clients for etcd members from the configured connection settings."""
+    """Creates gRPC clients that connect to a member on first use."""
 
     def __init__(self, section: EtcdSection, *, clock: Clock) -> None:
         self._section = section
@@ -248,16 +241,13 @@ class GrpcEtcdConnector:
         return self._section.endpoints if self._pods is None else self._pods.endpoints
 
     def connect(self, endpoint: str) -> GrpcEtcdMember:
-        """Return a read-only client that connects on first use. Raises ConfigError if the settings are invalid."""
         return GrpcEtcdMember(self._open(endpoint))
 
     def connect_admin(self, endpoint: str) -> GrpcEtcdAdmin:
-        """Return an admin client that connects on first use. Raises ConfigError if the settings are invalid."""
         return GrpcEtcdAdmin(self._open(endpoint))
 
     @contextmanager
     def history(self, endpoint: str, *, deadline: float) -> Iterator[MemberHistory]:
-        """Open the member's history of key changes since its last compaction."""
         with closing(self._open(endpoint, max_message_bytes=MAX_HISTORY_BYTES)) as connection:
             yield MemberHistory(connection, deadline=deadline)
 
@@ -281,10 +271,7 @@ class GrpcEtcdConnector:
         )
 
     def _log_in_at_voter(self, deadline: RpcDeadline, *, exclude: str) -> Metadata | None:
-        """Authenticate with the first reachable voting member other than `exclude`, or return None if there is none.
-
-        Raises grpc.RpcError if the credentials are rejected.
-        """
+        """Authenticate with another voting member, or return None if none is reachable. Raises grpc.RpcError."""
         candidates = [endpoint for endpoint in self.endpoints if endpoint != exclude]
         for remaining_count in range(len(candidates), 0, -1):
             with closing(self._open(candidates[-remaining_count])) as voter:

@@ -72,7 +72,6 @@ PROBE_KEY = b"health"
 EVERY_KEY = b"\0"
 """The lowest possible key. As a range end, it means that the range is unbounded (etcd: clientv3, WithFromKey)."""
 _READ_ONLY_CALLS = frozenset({"Status", "MemberList", "HashKV", "Range"})
-"""Read-only RPCs, which are safe to retry."""
 # Bounds on the timeout for diagnosing a failed connection. The minimum applies even if the deadline has expired.
 _MIN_DIAGNOSIS_SECONDS = 0.5
 _MAX_DIAGNOSIS_SECONDS = 3.0
@@ -136,10 +135,8 @@ class MemberChannel:
 class ChannelDialer:
     """Opens and owns the gRPC channels to one address. `open_channel` must return a new, independent channel.
 
-    A load balancer, Service or DNS name may route to several members, so up to three connections are attempted:
-    - If a connection fails immediately, the next is tried. This adds only milliseconds if a single member is down.
-    - If a connection hangs, others start in parallel and the first to respond wins. They share one dial timeout.
-    - A rejected certificate or an error from etcd is not retried.
+    An address may route to several members, so up to three connections are attempted within one dial timeout. If one
+    hangs, the others start in parallel. Rejected certificates and errors from etcd are not retried.
 
     Each attempt sends a gRPC health check, which etcd serves without authentication, database access or quorum. Any
     response counts as success.
@@ -177,7 +174,6 @@ class ChannelDialer:
         raise first_failure or AssertionError("no connection was attempted")
 
     def drop(self, channel: MemberChannel) -> None:
-        """Close a channel and stop tracking it. Safe to call more than once."""
         with self._lock:
             self._channels.discard(channel)
         channel.close()
@@ -192,7 +188,6 @@ class ChannelDialer:
             channel.close()
 
     def _open(self) -> MemberChannel:
-        """Open and track a new channel. Raises ValueError after `close`, as gRPC does."""
         with self._lock:
             if self._is_closed:
                 raise ValueError("the connection was closed")
@@ -201,10 +196,7 @@ class ChannelDialer:
             return channel
 
     def _race(self, original: MemberChannel, seconds: float) -> MemberChannel:
-        """Race new channels against a channel that has not responded yet, and return the first to respond.
-
-        If the original channel fails, the dial timeout has expired and its error is raised.
-        """
+        """Race new channels against a channel that has not responded yet, and return the first to respond."""
         stagger_seconds = self._dial_seconds / _MAX_CONNECTION_ATTEMPTS
         ends_at = self._monotonic() + seconds - min(seconds, stagger_seconds)
         completed: SimpleQueue[tuple[MemberChannel, Any]] = SimpleQueue()
@@ -252,8 +244,7 @@ def open_channel(
 ) -> grpc.Channel:
     """Return a channel that connects on its first call. The caller must close it.
 
-    `material` is None for an `http://` endpoint. If `relay_target` is set, the channel connects to that socket instead
-    of the endpoint.
+    `material` is None for an `http://` endpoint.
     """
     target = relay_target or f"dns:///{join_host_port(endpoint.alias or endpoint.host, endpoint.port)}"
     # gRPC also uses the minimum reconnect backoff as the connection timeout. The value must fit in a C int.
@@ -295,7 +286,6 @@ class RpcDeadline:
 
     @property
     def remaining_seconds(self) -> float:
-        """The time until the deadline, or zero if it has passed."""
         return max(0.0, self._ends_at - self._monotonic())
 
 
@@ -312,9 +302,8 @@ class _DialWaitTimeout(grpc.RpcError):  # type: ignore[misc]  # gRPC has no type
 class MemberConnection:
     """A thread-safe connection to one etcd member, established on first use.
 
-    If the member is a learner, `log_in_elsewhere` is called to obtain a token from a voting member. It returns None if
-    no voting member is reachable. The constructor raises ConfigError for an invalid endpoint or credential file, and
-    MemberNotAsked if the Kubernetes API is unavailable or denies access.
+    `log_in_elsewhere` obtains a token for a learner, or returns None if no voting member is reachable. The constructor
+    raises ConfigError for invalid settings, and MemberNotAsked if the Kubernetes API fails.
     """
 
     def __init__(
@@ -359,7 +348,6 @@ class MemberConnection:
 
     @property
     def is_proxy(self) -> bool:
-        """Whether the current channel leads to etcd's gRPC proxy."""
         channel = self._channel
         return channel is not None and channel.is_proxy
 
@@ -378,7 +366,6 @@ class MemberConnection:
             self._dialer.drop(channel)
 
     def request(self, call: str, request: Any, deadline_seconds: float) -> Any:
-        """Send a unary request to the RPC named `call` and return the response. Failures raise etcd-dr errors."""
         deadline = RpcDeadline(deadline_seconds, monotonic=self.monotonic)
         try:
             response = self._send(call, request, deadline)
@@ -406,10 +393,9 @@ class MemberConnection:
         return self.call(call, deadline)(request, timeout=deadline.remaining_seconds, metadata=self.metadata(deadline))
 
     def call(self, name: str, deadline: RpcDeadline) -> Any:
-        """Return the callable for an RPC, connecting first if necessary.
+        """Return the callable for an RPC, connecting if necessary.
 
-        Raises grpc.RpcError if connecting fails, ValueError if the connection is closed, and EtcdError if the pinned
-        member cannot be reached.
+        Raises grpc.RpcError, EtcdError or, if closed, ValueError.
         """
         # Authenticate bypasses pinning, because the Status check can require a token. Tokens are valid on every member.
         if self._pinned_member_id is None or name == "Authenticate":
@@ -422,7 +408,6 @@ class MemberConnection:
             self._pin_lock.release()
 
     def _connect_to_member(self, member_id: int, call: str, deadline: RpcDeadline) -> MemberChannel:
-        """Reconnect until the member with this ID responds, and return that channel."""
         other_ids: set[int] = set()
         for _ in range(_PINNING_ATTEMPTS):
             try:
@@ -442,7 +427,6 @@ class MemberConnection:
         raise wrong_member_error(self.endpoint, call=call, member_id=member_id, other_ids=other_ids)
 
     def _identify(self, channel: MemberChannel, call: str, deadline: RpcDeadline) -> int:
-        """Return the ID of the member on a channel. Raises EtcdError if a proxy distributes the channel's requests."""
         if channel.is_proxy:
             raise proxy_error(self.endpoint, call=call)
         member_ids = {self._request_member_id(channel, deadline) for _ in range(_IDENTITY_CHECKS)}
@@ -498,9 +482,7 @@ class MemberConnection:
         self._dialer.drop(channel)
 
     def _discard_if_disconnected(self, rpc: Any, error: grpc.RpcError) -> bool:
-        """Return whether the error is a lost connection, and if so discard the channel so that the next call
-        reconnects.
-        """
+        """Discard the channel if its connection was lost, and return whether it was."""
         if self.is_closed or not is_connection_failure(error):
             return False
         channel = self._channel
@@ -535,10 +517,7 @@ class MemberConnection:
             return self._metadata
 
     def log_in(self, deadline: RpcDeadline) -> Metadata:
-        """Authenticate and return metadata with the new token, or empty metadata if authentication is disabled.
-
-        Raises the same exceptions as `call`.
-        """
+        """Return metadata with a new token, or empty metadata if authentication is disabled."""
         try:
             response = self.call("Authenticate", deadline)(self._login, timeout=deadline.remaining_seconds)
         except grpc.RpcError as error:
@@ -548,9 +527,7 @@ class MemberConnection:
         return (("token", response.token),)  # etcd: api/v3rpc/rpctypes/metadatafields.go
 
     def discard_stale_token(self, error: grpc.RpcError, rejected_metadata: Metadata) -> bool:
-        """Return whether the error is a stale token, and if so discard the token so that the next call
-        authenticates.
-        """
+        """Discard the token if it was stale, and return whether it was."""
         if self._login is None or not is_stale_token(error):
             return False
         with self._auth_lock:
@@ -559,7 +536,6 @@ class MemberConnection:
         return True
 
     def explain(self, error: grpc.RpcError, *, call: str, deadline: RpcDeadline) -> EtcdDrError:
-        """Convert a gRPC error into an etcd-dr error, diagnosing the cause if the connection failed."""
         if self.is_closed:
             return self.closed_error(call)
         tunnel = self._resolved_endpoint.tunnel
@@ -580,7 +556,6 @@ class MemberConnection:
         return translate(error, call=call, endpoint=self.endpoint, seconds=deadline.seconds)
 
     def closed_error(self, call: str) -> EtcdError:
-        """Return the error for a call that failed because `close` was called."""
         return EtcdError(
             f"{call} request failed: the connection was closed",
             subject=self.endpoint,

@@ -35,10 +35,7 @@ if TYPE_CHECKING:  # cryptography is slow to import
 def explain_connection(
     endpoint: Endpoint, material: TlsMaterial | None, *, seconds: float, now: datetime
 ) -> EtcdError | None:
-    """Reconnect to diagnose a gRPC connection failure. Return a specific error, or None if no cause is found.
-
-    `seconds` is the timeout for each step. The client certificate's validity period is checked against `now`.
-    """
+    """Reconnect to diagnose a failure, allowing `seconds` for each step. Return None if no cause is found."""
     try:
         context = None if material is None else create_verifying_context(material, protocols=("h2",))
     except ConfigError:
@@ -108,7 +105,6 @@ def explain_connection(
 def _explain_server_certificate(
     reason: ConnectionDiagnosis, certificate: x509.Certificate | None, *, expected: str, ca_file: Path | None
 ) -> tuple[str, str]:
-    """Return the message and hint for a server certificate that failed verification."""
     match reason.code:
         case "name":
             names = ", ".join(parse_extensions(certificate)[2]) if certificate else ""
@@ -195,7 +191,6 @@ def _explain_client_certificate(
 
 
 def _presented_certificate(endpoint: Endpoint, material: TlsMaterial, *, seconds: float) -> x509.Certificate | None:
-    """Fetch the member's certificate without verifying it, or return None if that fails."""
     from cryptography import x509  # noqa: PLC0415 - cryptography is slow to import
 
     with contextlib.suppress(OSError, ValueError, ConfigError):

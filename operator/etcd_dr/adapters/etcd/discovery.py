@@ -9,11 +9,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 def discover_endpoints(discovery: SrvDiscovery) -> tuple[str, ...]:
-    """Look up the members' client URLs in DNS SRV records, and return them with the HTTPS URLs first.
-
-    Like etcdctl (client/pkg/srv/srv.go, GetClient), this queries `_etcd-client-ssl._tcp.DOMAIN` for HTTPS and
-    `_etcd-client._tcp.DOMAIN` for HTTP. A service name is appended to the first label, as in `_etcd-client-ssl-NAME`.
-    The search list in /etc/resolv.conf applies.
+    """Look up the members' client URLs as etcdctl does (client/pkg/srv/srv.go, GetClient), with HTTPS URLs first.
 
     Raises ConfigError if there are no records, and MemberUnreachable if the lookup fails.
     """

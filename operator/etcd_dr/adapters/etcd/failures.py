@@ -83,17 +83,14 @@ _TLS_ERROR_MARKERS = (
 
 
 def error_detail(error: grpc.RpcError) -> str:
-    """Return the truncated message of a gRPC error, which may be empty."""
     return (error.details() or "")[:_MAX_DETAIL_LENGTH]
 
 
 def is_from_etcd(error: grpc.RpcError) -> bool:
-    """Return whether the error came from the etcd server and not from the gRPC transport."""
     return error_detail(error).startswith(("etcdserver:", "auth:", "mvcc:", "raft "))
 
 
 def is_connection_failure(error: grpc.RpcError) -> bool:
-    """Return whether the connection could not be established or was lost."""
     return error.code() is _Code.UNAVAILABLE and not is_from_etcd(error)
 
 
@@ -103,27 +100,22 @@ def is_tls_failure(error: grpc.RpcError) -> bool:
 
 
 def is_stale_token(error: grpc.RpcError) -> bool:
-    """Return whether the auth token expired, was lost in a restart, or predates a change to users or roles."""
     return re.search("invalid auth token|revision of auth store is old", error_detail(error)) is not None
 
 
 def is_auth_disabled(error: grpc.RpcError) -> bool:
-    """Return whether the member reported that authentication is disabled."""
     return "authentication is not enabled" in error_detail(error)
 
 
 def is_rejected_by_learner(error: grpc.RpcError) -> bool:
-    """Return whether a learner rejected a request that only voting members serve."""
     return "not supported for learner" in error_detail(error)
 
 
 def is_deadline_exceeded(error: grpc.RpcError) -> bool:
-    """Return whether the deadline expired, as detected by either the client or the server."""
     return error.code() is _Code.DEADLINE_EXCEEDED or error_detail(error) == "context deadline exceeded"
 
 
 def is_too_large(error: grpc.RpcError) -> bool:
-    """Return whether a response exceeded the channel's message size limit."""
     return error.code() is _Code.RESOURCE_EXHAUSTED and "larger than max" in error_detail(error)
 
 
@@ -138,7 +130,6 @@ def is_from_grpc_proxy(health_check_error: grpc.RpcError) -> bool:
 
 
 def proxy_error(endpoint: str, *, call: str) -> EtcdError:
-    """Return the error for a request that cannot go through a gRPC proxy, because it must reach a specific member."""
     return EtcdError(
         f"cannot send the {call} request: the endpoint is a gRPC proxy, not an etcd member",
         subject=endpoint,
@@ -148,7 +139,6 @@ def proxy_error(endpoint: str, *, call: str) -> EtcdError:
 
 
 def wrong_member_error(endpoint: str, *, call: str, member_id: int, other_ids: Collection[int]) -> EtcdError:
-    """Return the error for a request that was not sent because only other members responded."""
     others = ", ".join(sorted(map(format_etcd_id, other_ids)))
     return MemberUnreachable(
         f"cannot send the {call} request to member {format_etcd_id(member_id)}: the endpoint routes to "
@@ -160,7 +150,6 @@ def wrong_member_error(endpoint: str, *, call: str, member_id: int, other_ids: C
 
 
 def translate(error: grpc.RpcError, *, call: str, endpoint: str, seconds: float) -> EtcdError:
-    """Convert a failed gRPC call into an EtcdError, which the caller should raise from `error`."""
     code = error.code()
     detail = error_detail(error)
     if is_deadline_exceeded(error):
@@ -194,7 +183,6 @@ def translate(error: grpc.RpcError, *, call: str, endpoint: str, seconds: float)
 
 
 def broken_stream_error(error: grpc.RpcError, *, endpoint: str, received_bytes: int, seconds: float) -> EtcdError:
-    """Return the error for a snapshot stream that failed after some data was received."""
     context = {"grpc_status": error.code().name, "detail": error_detail(error), "received_bytes": received_bytes}
     if is_deadline_exceeded(error):
         return MemberTimeout(
@@ -224,7 +212,6 @@ def broken_stream_error(error: grpc.RpcError, *, endpoint: str, received_bytes: 
 
 
 def _classify_etcd_error(status_text: str, endpoint: str) -> tuple[type[EtcdError], str, str, str]:
-    """Return the error class, message, hint and reason code for an error that etcd reported."""
     error_class, reason = next(
         (error_class, reason) for pattern, error_class, reason in _ERROR_PATTERNS if re.search(pattern, status_text)
     )
@@ -244,7 +231,6 @@ def _classify_etcd_error(status_text: str, endpoint: str) -> tuple[type[EtcdErro
 
 
 def _classify_connection_error(detail: str, endpoint: str) -> tuple[type[EtcdError], str, str, str]:
-    """Return the error class, message, hint and reason code for a gRPC connection failure."""
     openssl_command = f"openssl s_client -connect {endpoint.partition('://')[2]}"
     if "ALERT_HANDSHAKE_FAILURE" in detail:
         # gRPC's BoringSSL supports neither Ed25519 nor P-521 server signatures. Python's OpenSSL supports both, so

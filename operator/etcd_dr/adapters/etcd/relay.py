@@ -30,10 +30,7 @@ _PEER_CREDENTIALS = struct.Struct("3i")  # the peer's PID, UID and GID (unix(7),
 
 
 class TlsRelay:
-    """Forwards connections from local Unix sockets to an etcd member, adding TLS if `context` is set.
-
-    `name` overrides the host name that the server certificate must match.
-    """
+    """Forwards connections from local Unix sockets to an etcd member, adding TLS if `context` is set."""
 
     def __init__(
         self, endpoint: Endpoint, context: ssl.SSLContext | None, *, name: str | None = None, dial_seconds: float
@@ -47,10 +44,7 @@ class TlsRelay:
         self._loop = LoopThread(f"relay {endpoint.address}")
 
     def listen(self, *, is_single_use: bool = False) -> str:
-        """Open a socket and return its gRPC target. A single-use socket rejects every connection after the first.
-
-        Raises ValueError after `close`, as gRPC does.
-        """
+        """Open a socket and return its gRPC target. Raises ValueError after `close`, as gRPC does."""
         listener = socket.socket(socket.AF_UNIX)
         listener.bind("")
         listener.listen()
@@ -64,7 +58,6 @@ class TlsRelay:
         return target
 
     def close(self) -> None:
-        """Close all sockets and connections. Safe to call more than once."""
         self._loop.stop()
         for listener in self._listeners:
             listener.close()

@@ -168,15 +168,12 @@ class StallWatchdog:
         self._thread.start()
 
     def arm(self) -> None:
-        """Start or restart the countdown."""
         self._armed_at = self._monotonic()
 
     def disarm(self) -> None:
-        """Cancel the countdown."""
         self._armed_at = None
 
     def stop(self) -> None:
-        """Stop the background thread. Safe to call more than once, or before `start`."""
         self._stopped.set()
         if self._thread is not None and self._thread is not threading.current_thread():
             self._thread.join()

@@ -118,13 +118,12 @@ TRANSPORT_ERRORS = (urllib3.exceptions.HTTPError, ApiException, ConfigException,
 
 
 def sleep(seconds: float) -> None:
-    """Sleep without checking for cancellation. This is the default `Pause` implementation."""
     time.sleep(seconds)
 
 
 @dataclass(frozen=True, slots=True)
 class CallLimits:
-    """Timeouts for an API call: `attempt_seconds` for each attempt, and `total_seconds` including all retries.
+    """Timeouts for each attempt and for the entire API call.
 
     A call with these limits raises ApiSlow if it times out while the server still responds to other requests.
     """
@@ -148,9 +147,8 @@ class WatchEvent:
 class KubernetesApi:
     """A client for one Kubernetes API server. It can be reused after `close`.
 
-    `namespace` is the default namespace, and `cluster` is the server's name in the kubeconfig. `impersonation_headers`
-    are sent with every request and may repeat a header name. `log_in` reloads the credentials, or returns None to keep
-    the current ones.
+    `cluster` is the server's name in the kubeconfig. `log_in` reloads the credentials, or returns None to keep the
+    current ones.
     """
 
     def __init__(
@@ -176,7 +174,6 @@ class KubernetesApi:
     def get(
         self, path: str, *, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS, accept: str = JSON, **query: str
     ) -> KubernetesObject:
-        """Return the object or list at an API path. Raises ResourceMissing if it does not exist."""
         return self._request_json("GET", path, query=query, accept=accept, seconds=seconds)
 
     def pages(
@@ -203,12 +200,10 @@ class KubernetesApi:
                 return
 
     def check_health(self, path: str, *, seconds: float = _DEFAULT_TIMEOUT_SECONDS) -> tuple[bool, str]:
-        """Query a health endpoint such as /readyz, and return whether it passed along with the response text."""
         response = self._request("GET", path, seconds=seconds, allowed_statuses=(500, 503))
         return response.status == 200, response.data.decode(errors="replace")
 
     def get_text(self, path: str, *, seconds: float = _DEFAULT_TIMEOUT_SECONDS, **query: str) -> str:
-        """Return a plain-text resource, such as a pod's log. Raises ResourceMissing if it does not exist."""
         return self._request("GET", path, query=query, accept="*/*", seconds=seconds).data.decode(errors="replace")
 
     def websocket(self, path: str, query: Sequence[tuple[str, str]], *, protocol: str, seconds: float) -> PodStream:
@@ -250,10 +245,7 @@ class KubernetesApi:
         seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS,
         **options: Any,
     ) -> KubernetesObject:
-        """Create an object in the collection at `path`. Raises ResourceConflict if it already exists.
-
-        `options` can include the `content_type` of an already serialized body, and `query` parameters.
-        """
+        """Create an object. Raises ResourceConflict if it already exists."""
         return self._request_json("POST", path, body=body, seconds=seconds, **options)
 
     def replace(
@@ -264,16 +256,12 @@ class KubernetesApi:
         seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS,
         **options: Any,
     ) -> KubernetesObject:
-        """Replace an object. Accepts the same options as `create`.
-
-        Raises ResourceConflict if the body contains an outdated resourceVersion.
-        """
+        """Replace an object. Raises ResourceConflict if its resourceVersion is outdated."""
         return self._request_json("PUT", path, body=body, seconds=seconds, **options)
 
     def merge(
         self, path: str, body: Mapping[str, Any], *, seconds: CallTimeout = _DEFAULT_TIMEOUT_SECONDS, **query: str
     ) -> KubernetesObject:
-        """Apply a JSON merge patch. Raises ResourceConflict if the patch contains an outdated resourceVersion."""
         content_type = "application/merge-patch+json"
         return self._request_json("PATCH", path, query=query, body=body, content_type=content_type, seconds=seconds)
 
@@ -342,10 +330,6 @@ class KubernetesApi:
         allowed_statuses: tuple[int, ...] = (),
         **options: Any,
     ) -> urllib3.BaseHTTPResponse:
-        """Send a request with retries, and return the fully read response.
-
-        Raises KubernetesError unless the status is 2xx or is in `allowed_statuses`.
-        """
         limits = seconds if isinstance(seconds, CallLimits) else CallLimits(seconds, seconds)
         has_call_limits = limits is seconds
         elapsed = 0.0
@@ -392,10 +376,7 @@ class KubernetesApi:
         accept: str = JSON,
         preload_content: bool = True,
     ) -> urllib3.BaseHTTPResponse:
-        """Send one request and return the response.
-
-        Raises ApiDenied if the credentials are rejected. The caller must convert `TRANSPORT_ERRORS`.
-        """
+        """Send one request. The caller must convert `TRANSPORT_ERRORS`."""
 
         def send(transport: KubernetesTransport, login_headers: dict[str, str]) -> urllib3.BaseHTTPResponse:
             headers = {"Accept": accept, **login_headers}
@@ -428,7 +409,6 @@ class KubernetesApi:
     def _send_authenticated(
         self, method: str, target: str, send: Callable[[KubernetesTransport, dict[str, str]], Result]
     ) -> Result:
-        """Call `send` with current credentials. If they are rejected, log in again and call it once more."""
         with self._login_lock:
             if self._transport.is_expired:
                 self._renew_login()
@@ -456,7 +436,6 @@ class KubernetesApi:
             previous.close()
 
     def _is_responding(self) -> bool:
-        """Return whether the API server currently responds to requests."""
         try:
             return self._send("GET", "/livez", seconds=_CONNECT_SECONDS).status not in (502, 503, 504)
         except ApiDenied:
@@ -473,14 +452,12 @@ def _is_login_rejected(error: Exception) -> bool:
 
 
 def _retry_after_seconds(response: urllib3.BaseHTTPResponse) -> float | None:
-    """Return the retry delay that the server requested, or None if it did not request a retry."""
     header = response.headers.get("Retry-After", "").strip()
     should_retry = (response.status == 429 or response.status >= 500) and _RETRY_AFTER_PATTERN.fullmatch(header)
     return max(0.0, float(header)) if should_retry else None
 
 
 def _reconnect_delay(method: str, cause: Exception, *, attempts: int, has_call_limits: bool) -> float | None:
-    """Return the delay in seconds before retrying after a network error, or None if the request must not be retried."""
     if not _is_disconnect(cause):
         return None
     if attempts == 1:
@@ -491,7 +468,6 @@ def _reconnect_delay(method: str, cause: Exception, *, attempts: int, has_call_l
 def _add_retry_details(
     error: KubernetesError, *, attempts: int, seconds: float, retry_after_seconds: float | None
 ) -> KubernetesError:
-    """Add the attempt count, the elapsed time and any Retry-After delay that exceeded the timeout to an error."""
     details = [f"{attempts} attempts in {seconds:.0f} s"] if attempts > 1 else []
     if retry_after_seconds is not None:
         details += [f"Retry-After: {retry_after_seconds:.0f} s"]
@@ -516,10 +492,6 @@ class ResourceWatch:
             self._response.shutdown()
 
     def __iter__(self) -> Iterator[WatchEvent]:
-        """Yield events until the server closes the watch.
-
-        Raises HistoryExpired or another KubernetesError on failure.
-        """
         try:
             partial_line = b""
             # Without a chunk size, each chunk is delivered as soon as it arrives.
@@ -556,7 +528,6 @@ def error_from_response(status: int, body: bytes, *, call: str, subject: str) ->
 
 
 def _error_from_status(status: int, document: dict[str, Any], *, call: str, subject: str) -> KubernetesError:
-    """Convert a Kubernetes Status object from a response or a watch event to a KubernetesError."""
     default_class = ApiUnreachable if status == 429 or status >= 500 else KubernetesError
     error_class, next_step = _ERRORS_BY_STATUS.get(status, (default_class, _UNAVAILABLE_HINT))
     message = " ".join(str(document.get("message") or f"HTTP {status}").split())
@@ -569,7 +540,6 @@ def _error_from_status(status: int, document: dict[str, Any], *, call: str, subj
 
 
 def _network_error(error: Exception, *, call: str, subject: str) -> ApiUnreachable:
-    """Convert a connection failure or timeout to ApiUnreachable."""
     # If the TLS handshake fails while the library requests a token, the details are in `reason`.
     text = str(error.reason).replace("\n", ": ") if isinstance(error, ApiException) else str(error).partition("\n")[0]
     detail = text[:_MAX_DETAIL_LENGTH] or type(error).__name__
@@ -583,13 +553,11 @@ def _network_error(error: Exception, *, call: str, subject: str) -> ApiUnreachab
 
 
 def _has_no_route(error: Exception) -> bool:
-    """Return whether this machine has no route to the server, as when it reaches the nodes through a jump host."""
     cause = error.__cause__
     return isinstance(cause, OSError) and cause.errno in (errno.ENETUNREACH, errno.EHOSTUNREACH)
 
 
 def _slow_request_error(error: KubernetesError, *, seconds: float) -> ApiSlow:
-    """Convert an error to ApiSlow. `seconds` is the timeout that the request exceeded."""
     message = error.message
     if "status" not in error.context:
         message = (
@@ -599,7 +567,6 @@ def _slow_request_error(error: KubernetesError, *, seconds: float) -> ApiSlow:
 
 
 def _unexpected_response_error(detail: object, *, call: str, subject: str) -> KubernetesError:
-    """Build the error for a malformed response, which indicates that the server is not a Kubernetes API server."""
     return KubernetesError(
         f"{call}: the response is not from a Kubernetes API server: {str(detail)[:_MAX_DETAIL_LENGTH]}",
         subject=subject,
@@ -612,21 +579,18 @@ def _unexpected_response_error(detail: object, *, call: str, subject: str) -> Ku
 
 
 def _is_io_timeout(error: Exception) -> bool:
-    """Return whether a read or write timed out on an established connection."""
     return isinstance(error, urllib3.exceptions.ReadTimeoutError) or (
         isinstance(error, urllib3.exceptions.ProtocolError) and isinstance(error.args[-1], TimeoutError)
     )
 
 
 def _is_disconnect(error: Exception) -> bool:
-    """Return whether the peer closed the connection before the response was complete."""
     if isinstance(error, urllib3.exceptions.SSLError):  # some load balancers disconnect without a TLS shutdown
         return isinstance(error.args[0], ssl.SSLEOFError | ssl.SSLZeroReturnError)
     return isinstance(error, urllib3.exceptions.ProtocolError) and not _is_io_timeout(error)
 
 
 def _summarize_body(body: bytes) -> str:
-    """Return the title of an HTML error page, or the start of any other body."""
     text = body.decode(errors="replace")
     title = _HTML_TITLE.search(text)
     return title[1] if title else text[:_MAX_DETAIL_LENGTH]

@@ -32,8 +32,6 @@ _STARTED_PHASES = ("Running", "Succeeded")
 
 
 class KubeApiServer:
-    """An `ApiServer` implementation that queries one kube-apiserver instance."""
-
     def __init__(self, api: KubernetesApi, *, host: str = "") -> None:
         self._api = api
         self._host = host
@@ -211,12 +209,10 @@ class KubeApiServer:
 
 
 def open_api_server(access: ApiAccess) -> KubeApiServer:
-    """Create a client without contacting the server. Raises ConfigError if the kubeconfig is invalid."""
     return KubeApiServer(open_server(access.url, access.kubeconfig), host=urlsplit(access.url).hostname or "")
 
 
 def _append_last_reason(message: str, reasons: list[str]) -> str:
-    """Append the last of `reasons` to a message, unless it is missing or empty."""
     return f"{message} ({collapse_whitespace(reasons[-1])[:300]})" if reasons and reasons[-1] else message
 
 
@@ -233,10 +229,7 @@ def _readiness(node: KubernetesObject) -> NodeReadiness:
 
 
 def _pending_signing_requests(requests: Sequence[KubernetesObject]) -> tuple[SigningRequest, ...]:
-    """Return the pending certificate signing requests.
-
-    A node's request is omitted if a newer request from that node to the same signer has been approved or denied.
-    """
+    """Return the pending requests, except those superseded by a newer approved or denied request."""
     oldest_first = sorted(requests, key=lambda request: str(request["metadata"].get("creationTimestamp") or ""))
     pending: dict[str, SigningRequest] = {}
     for request in oldest_first:

@@ -38,7 +38,6 @@ _PLAINTEXT_PREFIXES = (b"k8s\0", b"{", b"\xd9\xd9\xf7")
 _KEY_SIZES = {"aescbc": (16, 24, 32), "aesgcm": (16, 24, 32), "secretbox": (32,)}
 
 OnDecryptionFailure = Callable[[StoredObject, EtcdDrError], object]
-"""A callback that receives an object that cannot be decrypted, and the error."""
 
 
 class ProviderKey(NamedTuple):
@@ -50,14 +49,13 @@ class ProviderKey(NamedTuple):
 
     @property
     def prefix(self) -> bytes:
-        """The prefix of values that are encrypted with this key."""
         return f"k8s:enc:{self.provider}:v1:{self.name}:".encode(errors="replace")
 
 
 class AtRestDecryptor:
-    """A `ValueKeys` implementation that decrypts values with the keys of one EncryptionConfiguration.
+    """A `ValueDecryptor` for one EncryptionConfiguration.
 
-    `subject` identifies the file in errors. `on_failure` is called for each object whose key is missing or wrong.
+    `on_failure` is called for each object whose key is missing or wrong.
     """
 
     def __init__(
@@ -83,7 +81,6 @@ class AtRestDecryptor:
         return value
 
     def has_key_for(self, value: bytes) -> bool:
-        """Return whether a configured key matches the provider and key name in the value's prefix."""
         return any(value.startswith(prefix) for prefix, _ in self._keys)
 
     def _decryption_error(self, stored_object: StoredObject, value: bytes) -> EtcdDrError:
@@ -145,10 +142,6 @@ _StringScalarLoader.yaml_implicit_resolvers = {"<": [("tag:yaml.org,2002:merge",
 
 
 def read_encryption_config(path: Path, *, on_failure: OnDecryptionFailure | None = None) -> AtRestDecryptor:
-    """Read an EncryptionConfiguration file and return a decryptor for its keys.
-
-    Raises FileUnreadable if the file cannot be read, and ConfigError if it is invalid or contains no keys.
-    """
     body = read_user_file(
         path, next_step=hint("Check the path and its permissions:", ShellCommand(f"ls -l {shlex.quote(str(path))}"))
     )
@@ -161,15 +154,11 @@ def read_encryption_config(path: Path, *, on_failure: OnDecryptionFailure | None
 
 
 def read_keys(body: bytes, subject: str) -> AtRestDecryptor:
-    """Return a decryptor for the content of an EncryptionConfiguration. Implements `ReadKeys`."""
     return AtRestDecryptor(parse_encryption_config(body, subject=subject), subject=subject)
 
 
 def parse_encryption_config(body: bytes, *, subject: str) -> tuple[ProviderKey, ...]:
-    """Return the keys in an EncryptionConfiguration. The result is empty if it uses only KMS or no encryption.
-
-    Raises ConfigError if the document or one of its keys is invalid.
-    """
+    """Return the configured keys, which exclude KMS keys. Raises ConfigError."""
     document = _parse_document(body, subject)
     if not isinstance(document, dict) or not isinstance(document.get("resources"), list):
         raise _invalid_config_error(subject, "invalid EncryptionConfiguration: the resources list is missing")

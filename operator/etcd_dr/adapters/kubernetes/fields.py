@@ -12,7 +12,6 @@ def without_empty(document: dict[str, Any]) -> dict[str, Any]:
 
 
 def parse_time(text: object) -> datetime | None:
-    """Parse an RFC 3339 timestamp as a UTC datetime. Return None if it is missing or invalid."""
     try:
         return datetime.fromisoformat(text).astimezone(UTC) if isinstance(text, str) and text else None
     except ValueError:

@@ -81,5 +81,4 @@ class KubernetesLeases:
 
 
 def _micro_time(timestamp: datetime | None) -> str | None:
-    """Format a timestamp as a meta/v1 MicroTime, which Leases use."""
     return None if timestamp is None else timestamp.astimezone(UTC).strftime(_MICRO_TIME_FORMAT)

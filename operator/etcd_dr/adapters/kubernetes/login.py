@@ -50,10 +50,9 @@ def open_api(
     namespace: str | None = None,
     impersonates: Impersonation | None = None,
 ) -> KubernetesApi:
-    """Create a client from a kubeconfig, or from the pod's service account if `kubeconfig` is None.
+    """Create a client without contacting the server. Raises ConfigError or ApiDenied.
 
-    Like KUBECONFIG, `kubeconfig` can be a colon-separated list of files. The server is not contacted. Raises
-    ConfigError if the configuration cannot be loaded, and ApiDenied if the credential plugin returns no credentials.
+    `kubeconfig` can be a colon-separated list of files. None selects the pod's service account.
     """
     if kubeconfig is None:
         login = _load_service_account()
@@ -82,7 +81,6 @@ def _load_service_account() -> KubernetesLogin:
 
 
 def _load_kubeconfig(files: str, selected: _KubeconfigContext) -> KubernetesLogin:
-    """Load the kubeconfig files and run any credential plugin. Raises ConfigError or ApiDenied on failure."""
     configuration = Configuration()
     logged_errors = _ErrorLogCollector()
     with _translate_config_errors(files, _KUBECONFIG_HINT), logged_errors:
@@ -203,10 +201,7 @@ def _check_login(
 
 
 def open_server(url: str, kubeconfig: bytes) -> KubernetesApi:
-    """Create a client that uses a kubeconfig's credentials and CA but connects to the server at `url`.
-
-    The server is not contacted. Raises ConfigError if the kubeconfig is invalid.
-    """
+    """Create a client for the server at `url` with a kubeconfig's credentials and CA."""
     configuration = Configuration()
     with _translate_config_errors(
         f"the kubeconfig for {url}",

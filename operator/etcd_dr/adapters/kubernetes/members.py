@@ -53,10 +53,7 @@ def _cached_members(configured: EtcdInPods) -> StatefulSetMembers:
 
 @dataclass(frozen=True)
 class _MemberDiscovery:
-    """The result of reading a StatefulSet.
-
-    `etcd` describes the first pod. `hosts` maps hostnames and IP addresses to pod names.
-    """
+    """`etcd` describes the first pod. `hosts` maps hostnames and IP addresses to pod names."""
 
     section: EtcdSection
     fault: ConfigError | MemberNotAsked | None = None
@@ -96,17 +93,14 @@ class StatefulSetMembers:
         return not self._is_direct
 
     def uses_port_forward(self) -> bool:
-        """Return whether any member is reached through a port-forward."""
         urls = self._current_discovery().section.endpoints
         return any(self.locate(parse_endpoint(url)).tunnel is not None for url in urls)
 
     def raise_if_undiscovered(self) -> None:
-        """Raise ConfigError or MemberNotAsked if discovery failed before it found the member names."""
         if self._discovery.etcd is None:
             self.section()
 
     def locate(self, endpoint: Endpoint) -> Endpoint:
-        """Add the alias or port-forward needed to reach an endpoint's pod. Other endpoints are returned unchanged."""
         discovery = self._discovery
         host = url_host_port(endpoint.url)[0]
         if discovery.etcd is None or (pod := discovery.hosts.get(host) or discovery.etcd.pod_for_host(host)) is None:
@@ -155,7 +149,6 @@ class StatefulSetMembers:
             raise
 
     def _current_discovery(self) -> _MemberDiscovery:
-        """Return the cached result, and start a background refresh if it is stale."""
 
         def read() -> None:
             try:
@@ -168,7 +161,6 @@ class StatefulSetMembers:
         return self._discovery
 
     def _discover(self) -> _MemberDiscovery:
-        """Discover the members. Raises KubernetesError, or ConfigError if the StatefulSet does not exist."""
         api = self._api
         configured = self._configured
         files = CredentialFinder(self._api)
@@ -257,10 +249,7 @@ def _uses_tls(urls: Sequence[str]) -> bool:
 
 
 def _reconstruct_statefulset(api: StatefulSetApi, report: StatefulSetReport) -> StatefulSet:
-    """Build a substitute for a deleted StatefulSet from a remaining pod, if there is one.
-
-    Raises ConfigError if there is no trace of any member.
-    """
+    """Build a substitute for a deleted StatefulSet from a remaining pod, if there is one."""
     pod = next(filter(None, (api.find("pods", name) for name in report.members)), None)
     if pod is None and not report.members:
         raise statefulset_not_found_error(api)
@@ -270,7 +259,6 @@ def _reconstruct_statefulset(api: StatefulSetApi, report: StatefulSetReport) -> 
 
 
 def statefulset_not_found_error(api: StatefulSetApi) -> ConfigError:
-    """Build the error for a missing StatefulSet. Its hint lists the existing StatefulSets, with etcd ones first."""
     suggestion = hint("List the StatefulSets:", ShellCommand("kubectl get statefulsets -A"))
     for path, scope in (
         ("/apis/apps/v1/statefulsets", "this cluster"),

@@ -1,9 +1,6 @@
 """API discovery and access to Kubernetes objects of any kind.
 
-Discovery takes one request each for /api and /apis if the server supports aggregated discovery (Kubernetes 1.27 and
-later). Otherwise, it takes one request per group version.
-
-Objects are sent in the encoding in which etcd stored them. The first bytes distinguish protobuf from JSON.
+Objects are sent in the encoding in which etcd stored them.
 """
 
 from __future__ import annotations
@@ -96,7 +93,6 @@ class KubernetesObjects:
         return self._api.replace(path, body, **self._write_options(body, dry_run=dry_run))
 
     def _write_options(self, body: bytes, *, dry_run: bool, manager: str = "") -> dict[str, Any]:
-        """Return the request options for writing a serialized object."""
         content_type = _PROTOBUF if body.startswith(b"k8s\0") else "application/json"
         return {
             "content_type": content_type,

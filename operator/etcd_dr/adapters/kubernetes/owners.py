@@ -45,21 +45,17 @@ class KubernetesReader(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class _ResourceResult:
-    """The result of reading an object or list. On failure, `document` is empty and `error` gives the reason."""
-
     document: Document
     error: str = ""
     is_missing: bool = False
 
     def get(self, *keys: str) -> Any:
-        """Return the value at a path of nested keys, or None if it does not exist."""
         value: Any = self.document
         for key in keys:
             value = value.get(key) if isinstance(value, Mapping) else None
         return value
 
     def state_fields(self, *, is_paused: object) -> dict[str, Any]:
-        """Return the keyword arguments that set the state of an `Owner`."""
         if self.error:
             return {"state": OwnerState.UNKNOWN, "unknown_reason": self.error}
         return {"state": OwnerState.PAUSED if is_paused else OwnerState.ACTIVE}
@@ -67,20 +63,16 @@ class _ResourceResult:
 
 @dataclass(frozen=True, slots=True)
 class _OwnerScan:
-    """The inputs and queries that all owner detectors share."""
-
     api: KubernetesReader
     report: StatefulSetReport
     statefulset: StatefulSet
     now: datetime
 
     def annotation_or_label(self, key: str) -> str:
-        """Return the value of a StatefulSet annotation or label, or an empty string if neither exists."""
         metadata = self.statefulset.document["metadata"]
         return str({**metadata.get("labels", {}), **metadata.get("annotations", {})}.get(key, ""))
 
     def owner_references(self) -> Iterator[tuple[str, Document]]:
-        """Yield an (API group, reference) pair for each of the StatefulSet's owner references."""
         for reference in self.statefulset.document["metadata"].get("ownerReferences") or ():
             yield reference["apiVersion"].rpartition("/")[0], reference
 
@@ -110,7 +102,6 @@ class _OwnerScan:
             return _ResourceResult({}, f"{description}: {error.message}")
 
     def outlasts_recovery(self, until: object) -> bool:
-        """Return whether a pause lasts long enough for a recovery. `until` is an RFC 3339 time or `true`."""
         try:
             return datetime.fromisoformat(str(until)) >= self.now + _MIN_PAUSE
         except (ValueError, TypeError):
@@ -127,7 +118,6 @@ def _patch_command(namespace: str, resource: str, name: str, *flags: str, **spec
 
 
 def _annotation_commands(namespace: str, resource: str, name: str, values: Mapping[str, str]) -> tuple[str, str]:
-    """Return the kubectl commands that set and remove the given annotations."""
     arguments = ("annotate", resource, name)
     return (
         _kubectl(namespace, *arguments, "--overwrite", *(f"{key}={value}" for key, value in values.items())),
@@ -192,10 +182,9 @@ def _detect_argo_cd(scan: _OwnerScan) -> Iterator[OwningController]:
 
 
 def _detect_flux_kustomization(scan: _OwnerScan) -> Iterator[OwningController]:
-    """Yield the Flux Kustomization that manages the StatefulSet, if any.
+    """Detect a Flux Kustomization (see "Kustomization" in the Flux documentation).
 
-    It is paused with an annotation on the StatefulSet, which can be checked without additional permissions. See
-    "Kustomization" in the Flux documentation.
+    It is paused with an annotation on the StatefulSet, which can be checked without additional permissions.
     """
     group = "kustomize.toolkit.fluxcd.io"
     report = scan.report
@@ -220,10 +209,10 @@ def _detect_flux_kustomization(scan: _OwnerScan) -> Iterator[OwningController]:
 
 
 def _detect_flux_helm_release(scan: _OwnerScan) -> Iterator[OwningController]:
-    """Yield the Flux HelmRelease that manages the StatefulSet, if any.
+    """Detect a Flux HelmRelease.
 
-    The commands use the field manager `flux-client-side-apply`. A Kustomization that applies the HelmRelease would
-    revert any other kubectl change.
+    The commands use the field manager `flux-client-side-apply`, because a Kustomization would revert any other kubectl
+    change.
     """
     group = "helm.toolkit.fluxcd.io"
     if name := scan.annotation_or_label(f"{group}/name"):
@@ -242,10 +231,7 @@ def _detect_flux_helm_release(scan: _OwnerScan) -> Iterator[OwningController]:
 
 
 def _detect_helm(scan: _OwnerScan) -> Iterator[OwningController]:
-    """Yield the StatefulSet's Helm release if an operation on it may be in progress.
-
-    The status comes from the labels of Helm's release Secrets. It remains pending if Helm was killed.
-    """
+    """Detect a Helm operation that may be in progress. A release remains pending if Helm was killed."""
     if not (name := scan.annotation_or_label("meta.helm.sh/release-name")):
         return
     namespace = scan.annotation_or_label("meta.helm.sh/release-namespace") or scan.report.namespace
@@ -269,7 +255,7 @@ def _detect_helm(scan: _OwnerScan) -> Iterator[OwningController]:
 
 
 def _detect_hypershift(scan: _OwnerScan) -> Iterator[OwningController]:
-    """Yield the HyperShift HostedCluster that owns the StatefulSet, and any unfinished etcd-recovery Job.
+    """Detect a HostedCluster and any unfinished etcd-recovery Job.
 
     A HostedCluster propagates `pausedUntil` to its HostedControlPlane (hostedcluster_controller.go, etcd_recovery.go).
     """
@@ -314,9 +300,8 @@ def _detect_hypershift(scan: _OwnerScan) -> Iterator[OwningController]:
 
 
 def _detect_etcd_druid(scan: _OwnerScan) -> Iterator[OwningController]:
-    """Yield the etcd-druid resource that owns the StatefulSet, if any.
-
-    etcd-druid ignores the values of the pause annotations. See "Managing ETCD Clusters" in its documentation.
+    """Detect etcd-druid, which ignores the values of its pause annotations ("Managing ETCD Clusters" in its
+    documentation).
     """
     namespace = scan.report.namespace
     resource = f"etcds.{_DRUID}"
@@ -335,10 +320,9 @@ def _detect_etcd_druid(scan: _OwnerScan) -> Iterator[OwningController]:
 
 
 def _detect_etcd_operator(scan: _OwnerScan) -> Iterator[OwningController]:
-    """Yield the etcd-operator if it owns the StatefulSet.
+    """Detect etcd-operator, which has no pause setting and must be scaled to zero.
 
-    It has no pause setting, so it must be scaled to zero. The Deployment's name and namespace are the defaults from its
-    manifests (etcd-io/etcd-operator, config).
+    The Deployment's name and namespace are the defaults (etcd-io/etcd-operator, config).
     """
     namespace = "etcd-operator-system"
     deployment = "etcd-operator-controller-manager"
@@ -465,12 +449,10 @@ def find_owners(
 
 
 def require_paused_owners(api: KubernetesReader, report: StatefulSetReport) -> None:
-    """Raise OwnerActive unless all owners of the StatefulSet are paused. The error includes the pause commands."""
     raise_if_not_paused(find_owners(api, report), statefulset=str(report))
 
 
 def _apply_confirmation(owner: OwningController, scan: _OwnerScan) -> OwningController:
-    """Add the confirmation commands to an owner whose state cannot be verified, and apply an existing confirmation."""
     if not owner.unknown_reason:
         return owner
     key = PAUSED_ANNOTATION_PREFIX + owner.name

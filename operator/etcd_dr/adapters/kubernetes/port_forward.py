@@ -34,8 +34,7 @@ _STALL_SECONDS = 60.0  # applies within a frame; the caller enforces timeouts be
 class PortForward:
     """A `Tunnel` to a pod's port that uses one thread per connection.
 
-    `url` identifies the member in errors. `is_loopback_closed` means that etcd does not listen on localhost, which is
-    the address that a port-forward connects to.
+    `is_loopback_closed` means that etcd does not listen on localhost, where a port-forward connects.
     """
 
     def __init__(
@@ -92,7 +91,6 @@ class PortForward:
                 self._last_error = self._forward_error(f"connection lost ({error})")
 
     def _connect(self, seconds: float) -> PodStream:
-        """Check that etcd is running in the pod, and open the port-forward. Raises EtcdError on failure."""
         path = self._api.path_of("pods", self._pod)
         try:
             pod = self._api.api.get(path, seconds=seconds)
@@ -127,10 +125,6 @@ class PortForward:
         return remote
 
     def _relay(self, local: socket.socket, remote: PodStream) -> None:
-        """Copy data in both directions until either side closes.
-
-        Raises EtcdError if the kubelet reports an error, and one of `STREAM_ERRORS` if the WebSocket fails.
-        """
         opened_channels: set[bytes] = set()
         while True:
             is_remote_readable, is_local_readable = remote.wait(_STALL_SECONDS, other=local)
@@ -155,7 +149,6 @@ class PortForward:
                 remote.send(_DATA_CHANNEL + chunk, seconds=_STALL_SECONDS)
 
     def _handle_error_frame(self, message: str) -> None:
-        """Raise the error for a message on the error channel, unless etcd merely closed an accepted connection."""
         if "refused" not in message.lower():
             if "reset by peer" not in message and "broken pipe" not in message:
                 raise self._forward_error(message[:300])

@@ -56,10 +56,7 @@ _MAX_EVENT_MESSAGE_LENGTH = 1000  # the API server rejects core/v1 Event message
 
 
 class KubernetesRequestApi:
-    """Reads and writes the operator's custom resources in one namespace.
-
-    `now` supplies the timestamps for conditions and events. Closing this object also closes `api`.
-    """
+    """Reads and writes the operator's custom resources in one namespace. Closing it also closes `api`."""
 
     def __init__(self, api: KubernetesApi, *, now: Callable[[], datetime], holder: str) -> None:
         self._api = api
@@ -164,7 +161,6 @@ def _changes(kind: RequestKind, watch: ResourceWatch) -> Iterator[RequestChange]
 
 
 def parse_request(kind: RequestKind, document: Mapping[str, Any]) -> RequestResource:
-    """Convert a custom resource to a `Request`."""
     metadata = document["metadata"]
     spec = _as_mapping(document.get("spec"))
     status = _as_mapping(document.get("status"))
@@ -253,7 +249,6 @@ def compose_status(kind: RequestKind, status: RequestStatus, *, observed: object
 
 
 def compose_request(options: RequestSpec) -> dict[str, Any]:
-    """Build the custom resource for a new request."""
     spec = {
         "cluster": options.cluster,
         "note": options.note,
@@ -275,12 +270,10 @@ def compose_request(options: RequestSpec) -> dict[str, Any]:
 
 
 def record_name(cluster: str, snapshot_id: str) -> str:
-    """Return the RFC 1123 name of the EtcdSnapshot resource that records a stored snapshot."""
     return f"{_INVALID_NAME_CHARACTERS.sub('-', cluster)}-{snapshot_id.lower()}"
 
 
 def _compose_record(cluster: str, snapshot_id: str) -> dict[str, Any]:
-    """Build the EtcdSnapshot resource that records a stored snapshot. Its status is written separately."""
     return {
         "apiVersion": GROUP_VERSION,
         "kind": RequestKind.SNAPSHOT.value,
@@ -301,9 +294,9 @@ def format_optional_time(timestamp: datetime | None) -> str | None:
 
 
 def _validate_spec(spec: Mapping[str, Any]) -> str:
-    """Return the first schema violation in a spec, or an empty string if the spec is valid.
+    """Return the first schema violation, if any.
 
-    The API server accepts invalid specs if the CRD's schema is missing or outdated.
+    The API server misses violations if the CRD's schema is absent or outdated.
     """
     if not isinstance(spec.get("cluster"), str) or not spec["cluster"]:
         return "spec.cluster must be the name of a cluster"
@@ -317,7 +310,6 @@ def _validate_spec(spec: Mapping[str, Any]) -> str:
 
 
 def _parse_result(kind: RequestKind, status: Mapping[str, Any]) -> SnapshotRequestResult | DrillRequestResult | None:
-    """Parse the snapshot or drill result in a status. Return None if it is missing or invalid."""
     try:
         if kind is RequestKind.DRILL:
             return _parse_drill_result(status) if status.get("result") else None

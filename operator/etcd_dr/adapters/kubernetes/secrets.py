@@ -35,18 +35,15 @@ class CredentialFinder:
         self._cache: dict[tuple[str, str], Mapping[str, bytes]] = {}
 
     def file_at(self, etcd: PodEtcd, path: str) -> InMemoryFile | None:
-        """Return the file mounted at `path` in the etcd container, or None if no Secret or ConfigMap provides it."""
         return next(filter(None, map(self._file, etcd.keys_at(path))), None)
 
     def server_certificate_names(self, etcd: PodEtcd) -> tuple[str, ...]:
-        """Return the server certificate's subject alternative names, or an empty tuple if it cannot be read."""
         with suppress(ApiDenied):
             for certificate in _parse_certificates(self.file_at(etcd, etcd.get("cert-file")))[:1]:
                 return parse_extensions(certificate)[2]
         return ()
 
     def find_ca(self, etcd: PodEtcd) -> InMemoryFile | None:
-        """Return the CA file that verifies the members' server certificate, or None if none is found."""
         if etcdctl_ca := self.file_at(etcd, etcd.etcdctl_options.get("cacert", "")):
             return etcdctl_ca
         trusted_ca = self.file_at(etcd, etcd.get("trusted-ca-file"))
@@ -93,9 +90,8 @@ class CredentialFinder:
         return None
 
     def find_login(self, etcd: PodEtcd, *, user: str | None) -> tuple[str, InMemoryFile] | None:
-        """Return the username and password file from the pod template.
-
-        Return None if the template has no password, or if `user` is set and the password belongs to another user.
+        """Return the username and password file from the pod template, unless they are missing or belong to another
+        user.
         """
         variables = etcd.command.environment
         name, _, password = etcd.etcdctl_options.get("user", "").partition(":")
@@ -156,10 +152,7 @@ def _is_signed_by(chain: Sequence[x509.Certificate], ca_file: InMemoryFile | Non
 
 
 def _is_client_certificate(chain: Sequence[x509.Certificate]) -> bool:
-    """Return whether the leaf certificate is suitable for client authentication.
-
-    A root CA would be accepted by etcd, but it is excluded because etcd-dr must not use a CA's private key.
-    """
+    """Exclude root CAs, which etcd would accept, because etcd-dr must not use a CA's private key."""
     with suppress(x509.DuplicateExtension, *_PARSE_ERRORS):
         for value in (extension.value for certificate in chain[:1] for extension in certificate.extensions):
             if isinstance(value, x509.BasicConstraints) and value.ca and chain[0].issuer == chain[0].subject:
@@ -171,7 +164,6 @@ def _is_client_certificate(chain: Sequence[x509.Certificate]) -> bool:
 
 
 def _preference(file: InMemoryFile) -> tuple[bool, ...]:
-    """Return a sort key that favors the root user's certificate, then client certificates, then non-peer ones."""
     subject = _parse_certificates(file)[0].subject.rfc4514_string()
     return "CN=root" in subject.split(","), "client" in f"{file} {subject}", "peer" not in str(file)
 

@@ -23,10 +23,7 @@ _MIN_MINOR_VERSION = 30
 
 
 def open_statefulset(section: PodsSection) -> StatefulSetApi:
-    """Create a client for a StatefulSet from the user's kubeconfig or the pod's service account.
-
-    The server is not contacted, and the caller must close the client. Raises the same errors as `open_api`.
-    """
+    """Create a client without contacting the server. The caller must close it."""
     default_kubeconfig = Path("~/.kube/config").expanduser()
     is_in_pod = "KUBERNETES_SERVICE_HOST" in os.environ and not default_kubeconfig.exists()
     kubeconfig = section.kubeconfig or os.environ.get("KUBECONFIG") or (None if is_in_pod else default_kubeconfig)
@@ -58,25 +55,21 @@ class StatefulSetApi:
         self.api.close()
 
     def path_of(self, resource: str, name: str = "") -> str:
-        """Return the API path of a core collection such as `pods`, or of one object, in the StatefulSet's namespace."""
         return f"/api/v1/namespaces/{self.namespace}/{resource}/{name}".rstrip("/")
 
     def find(self, resource: str, name: str) -> Document | None:
-        """Return an object in the StatefulSet's namespace, or None if it does not exist."""
         try:
             return self.api.get(self.path_of(resource, name))
         except ResourceMissing:
             return None
 
     def statefulset(self) -> StatefulSet | None:
-        """Fetch the StatefulSet, or return None if it does not exist."""
         try:
             return StatefulSet(self.api.get(self.path), self._container)
         except ResourceMissing:
             return None
 
     def missing_recovery_permission(self) -> str:
-        """Return the first missing permission for a recovery, such as `create pods/exec`, or an empty string."""
         for verb, attributes in (
             ("patch", {"group": "apps", "resource": "statefulsets", "name": self.name}),
             ("create", {"resource": "pods"}),
@@ -89,7 +82,6 @@ class StatefulSetApi:
         return ""
 
     def raise_if_not_recoverable(self) -> None:
-        """Raise KubernetesError if the StatefulSet cannot be read, or if a permission for a recovery is missing."""
         self.api.get(self.path)
         if permission := self.missing_recovery_permission():
             raise ApiDenied(
@@ -100,7 +92,6 @@ class StatefulSetApi:
             )
 
     def require_scheduling_gates(self) -> None:
-        """Raise KubernetesError if the Kubernetes version is too old for a recovery."""
         version = self.api.get("/version").get("gitVersion", "")
         if (match := re.match(r"v1\.(\d+)", version)) and int(match[1]) < _MIN_MINOR_VERSION:
             raise KubernetesError(
@@ -114,10 +105,7 @@ class StatefulSetApi:
             )
 
     def report(self, *, with_volumes: bool = True) -> StatefulSetReport:
-        """Fetch the StatefulSet with its pods, PVCs, volumes and the sources of its environment variables.
-
-        Secrets and ConfigMaps that the user may not read are omitted.
-        """
+        """Fetch the StatefulSet and its related objects, omitting forbidden Secrets and ConfigMaps."""
         statefulset = self.statefulset()
         templates = "|".join(map(re.escape, statefulset.pvc_names(""))) if statefulset else ".+"
         pvc_pattern = re.compile(rf"({templates})-{re.escape(self.name)}-\d+")
@@ -141,7 +129,6 @@ class StatefulSetApi:
         )
 
     def data(self, kind: str, name: str) -> Mapping[str, bytes]:
-        """Return the data of a `secret` or `configMap`, or an empty mapping if the object does not exist."""
         data = (self.find(f"{kind.lower()}s", name) or {}).get("data") or {}
         return {key: base64.b64decode(text) if kind == "secret" else text.encode() for key, text in data.items()}
 

@@ -57,7 +57,6 @@ class KubernetesTransport:
         return pool
 
     def request_target(self, path: str) -> str:
-        """Return the target of the request line for an API path."""
         address = urllib3.util.parse_url(self._host)
         # An HTTP proxy needs the absolute URL, unless it only tunnels TLS (urllib3, ProxyManager.urlopen).
         if self._manager.proxy is not None and address.scheme == "http":
@@ -65,7 +64,6 @@ class KubernetesTransport:
         return (address.path or "").rstrip("/") + path
 
     def headers(self, method: str, path: str) -> dict[str, str]:
-        """Return the default and authentication headers. The library may refresh the token first."""
         headers: dict[str, str] = dict(self._client.default_headers)
         self._client.update_params_for_auth(headers, [], ["BearerToken"], path, method, None)
         if self._manager.proxy is not None and self._host.startswith("http:"):

@@ -25,8 +25,6 @@ _RETAIN = {"persistentVolumeReclaimPolicy": "Retain"}
 
 
 class StatefulSetVolumes:
-    """A `Volumes` implementation for the PVCs of one StatefulSet."""
-
     def __init__(self, statefulset: StatefulSetApi) -> None:
         self._statefulset = statefulset
         self._api = statefulset.api
@@ -74,7 +72,6 @@ class StatefulSetVolumes:
         return ""
 
     def _patch_volume(self, volume: Document, spec: Document) -> Document:
-        """Patch a volume's spec. Raises ResourceConflict if the volume has changed since it was read."""
         precondition = {"resourceVersion": volume["metadata"]["resourceVersion"]}
         return self._api.merge(f"{VOLUMES_PATH}/{volume['metadata']['name']}", {"metadata": precondition, "spec": spec})
 
@@ -129,10 +126,7 @@ class StatefulSetVolumes:
         return message
 
     def _create_pvc(self, name: str, volume: Document) -> None:
-        """Create a PVC for a volume from the StatefulSet's claim template.
-
-        The storage class and size come from the volume, because the template may have changed.
-        """
+        """Create a PVC with the volume's storage class and size, because the claim template may have changed."""
         statefulset = self._statefulset.statefulset()
         volume_spec = volume["spec"]
         if statefulset is None:

@@ -1,9 +1,7 @@
 """Run a temporary etcd cluster on this machine, for `etcd-dr demo` and for tests.
 
 The members listen only on 127.0.0.1 and use mutual TLS. They exit with the parent process, even if it is killed. Their
-data is not durable.
-
-The cluster directory contains `pki/`, and `NAME.etcd/` and `NAME.log` for each member. The caller must remove it.
+data is not durable. The caller must remove the cluster directory.
 """
 
 from __future__ import annotations
@@ -40,11 +38,7 @@ _BOOTSTRAP_ATTEMPTS = 3
 
 @dataclass(frozen=True, slots=True)
 class LocalMemberSettings:
-    """The startup settings of a local etcd member.
-
-    `initial_cluster` maps the names of all members to their peer URLs. `flags` are appended to the command line, so
-    they override the other settings.
-    """
+    """The startup settings of a local etcd member. `flags` override the other settings."""
 
     name: str
     data_dir: Path
@@ -92,7 +86,6 @@ class LocalMemberSettings:
 
 
 def ephemeral_member_flags(version: EtcdVersion) -> tuple[str, ...]:
-    """Return etcd flags for a short-lived member: faster elections and, on etcd 3.5 or later, no fsync."""
     # These values are half of etcd's defaults, which is still reliable on a busy machine.
     elections = ("--heartbeat-interval=50", "--election-timeout=500")
     return (*elections, "--unsafe-no-fsync") if version >= EtcdVersion(3, 5, 0) else elections
@@ -151,7 +144,6 @@ class EtcdProcess:
         return {"etcd": command, "environment": {}, "log": str(self.log.absolute()), "writers": []}
 
     def start(self) -> None:
-        """Start the member if it is not running. Use `wait_until` to wait for it to become ready."""
         if self.is_running:
             return
         self._process = start_child(self.settings.command_line(self.etcd), log=self.log, environ=self._environ)
@@ -168,11 +160,7 @@ class EtcdProcess:
             return False
 
     def wait_until(self, is_ready: Callable[[], bool], *, deadline_seconds: float) -> None:
-        """Poll `is_ready` until it returns True.
-
-        Raises MemberUnreachable if the process exits, and MemberTimeout if the deadline passes. Both errors include the
-        last lines of the member's log.
-        """
+        """Poll `is_ready`. Raises MemberUnreachable if the process exits, and MemberTimeout after the deadline."""
         deadline = time.monotonic() + deadline_seconds
         while not is_ready():
             if time.monotonic() >= deadline:
@@ -183,7 +171,6 @@ class EtcdProcess:
 
     @property
     def exit_status(self) -> int | None:
-        """The exit status (negative for a signal), or None if the process is running or was never started."""
         return None if self._process is None else self._process.poll()
 
     def kill(self) -> None:
@@ -201,16 +188,13 @@ class EtcdProcess:
                 external_process.wait(_KILL_TIMEOUT_SECONDS)
 
     def wipe(self) -> None:
-        """Kill the member and delete its data directory to simulate a disk failure."""
         self.kill()
         shutil.rmtree(self.data_dir, ignore_errors=True)
 
     def log_tail(self, *, lines: int = 20) -> str:
-        """Return the last lines of the member's log, which includes earlier runs."""
         return log_tail(self.log, lines=lines)
 
     def _wait_poll_interval(self) -> None:
-        """Sleep for one poll interval. Raises MemberUnreachable if the process exits or was never started."""
         if not self._is_child_running and self.is_running:
             time.sleep(_POLL_INTERVAL_SECONDS)
             return
@@ -228,7 +212,6 @@ class EtcdProcess:
 
     @contextlib.contextmanager
     def _find_external_process(self) -> Iterator[ProcessHandle | None]:
-        """Yield the externally started etcd process that uses this member's data directory, or None."""
         external_process = None if self._is_child_running else find_process(etcd_data_dir_matcher(self.data_dir))
         try:
             yield external_process
@@ -246,11 +229,7 @@ class EtcdProcess:
 
 
 class LocalCluster:
-    """A local etcd cluster, used as a context manager.
-
-    Entering the context starts the members and waits until they are healthy. Leaving it kills them. `flags` are
-    appended to each member's command line.
-    """
+    """A context manager that starts a local etcd cluster, waits until it is healthy, and kills it on exit."""
 
     def __init__(
         self,
@@ -296,15 +275,10 @@ class LocalCluster:
         return tuple(member.endpoint for member in self.members)
 
     def member(self, name: str) -> EtcdProcess:
-        """Return the member with the given name. Raises KeyError if it does not exist."""
         return {member.name: member for member in self.members}[name]
 
     def bootstrap(self, *, deadline_seconds: float = 60.0) -> None:
-        """Bootstrap the cluster and wait until all members are healthy.
-
-        If another process takes one of the selected ports, the bootstrap is retried with new ports. Raises
-        MemberUnreachable or MemberTimeout if a member fails to start.
-        """
+        """Start all members and wait until they are healthy, retrying with new ports after a port conflict."""
         for attempt in range(1, _BOOTSTRAP_ATTEMPTS + 1):
             self.members = self._new_members()
             try:
@@ -323,16 +297,11 @@ class LocalCluster:
                 return
 
     def kill(self) -> None:
-        """Kill all members without deleting their data."""
         for member in self.members:
             member.kill()
 
     def write_node_files(self, root: Path) -> Path:
-        """Write `root/NAME/node.json` for each member, and return `root`.
-
-        The local platform adapter uses these files to control the members. `kill` also stops the processes that it
-        starts.
-        """
+        """Write `root/NAME/node.json` for the local platform adapter, and return `root`."""
         for member in self.members:
             node = root / member.name
             node.mkdir(parents=True, exist_ok=True)

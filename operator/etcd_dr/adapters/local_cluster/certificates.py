@@ -20,8 +20,6 @@ _LOOPBACK = ("127.0.0.1", "::1")
 
 @dataclass(frozen=True, slots=True)
 class TlsFiles:
-    """Paths of the PEM files for a TLS client or server."""
-
     ca: Path
     certificate: Path
     key: Path
@@ -55,14 +53,13 @@ class LocalAuthority:
         valid_from: datetime | None = None,
         valid_until: datetime | None = None,
     ) -> TlsFiles:
-        """Issue a certificate, write it to `NAME.crt` and `NAME.key`, and return the paths.
+        """Issue a certificate as `NAME.crt` and `NAME.key`.
 
         etcd uses `common_name` as the user name. It defaults to `name`, and is omitted if empty. Kubernetes uses
-        `organization` as the user's group. The validity period defaults to the CA's.
+        `organization` as the group.
 
-        If `serves` is set, the certificate is also valid for a server on localhost, 127.0.0.1, ::1 and `addresses`.
-        Client authentication is always allowed, because etcd servers connect to their peers and to themselves (gRPC
-        gateway).
+        `serves` adds server authentication for loopback and `addresses`. Client authentication is always allowed,
+        because etcd servers connect to their peers and to themselves (gRPC gateway).
         """
         key = ec.generate_private_key(ec.SECP256R1())
         usages = [ExtendedKeyUsageOID.CLIENT_AUTH]

@@ -36,7 +36,6 @@ from etcd_dr.ports.etcd import EtcdAdmin, EtcdMember
 from etcd_dr.ports.programs import EtcdProgram, EtcdPrograms, RunningMember, StartProgress
 
 Connect = Callable[[str, TlsFiles], tuple[EtcdMember, EtcdAdmin]]
-"""A function that creates the member and admin gRPC clients for an endpoint."""
 
 _PORT_ATTEMPTS = 3
 _PORT_IN_USE = "address already in use"
@@ -56,7 +55,6 @@ _STOP_TIMEOUT_SECONDS = 20.0
 
 @contextmanager
 def _runtime_directory(data_dir: Path, clock: Clock) -> Iterator[tuple[Path, LocalAuthority]]:
-    """Yield a temporary directory next to `data_dir` for keys and logs, together with a temporary CA."""
     runtime_dir = data_dir.with_name(f"{data_dir.name}.run")
     now = clock.now()
     runtime_dir.mkdir(mode=0o700)
@@ -121,7 +119,6 @@ class TemporaryMemberHost:
         cancellation: Cancellation,
         deadline: float,
     ) -> Iterator[tuple[EtcdMember, EtcdAdmin]]:
-        """Start etcd and yield clients for it. After a port conflict, `make_process` is called again for new ports."""
         for attempt in range(1, _PORT_ATTEMPTS + 1):
             process = make_process(attempt)
             try:
@@ -167,10 +164,7 @@ def _make_settings(program: EtcdProgram, data_dir: Path, *, name: str, tls: TlsF
 
 
 def _make_readiness_check(process: EtcdProcess, member: EtcdMember) -> Callable[[], bool]:
-    """Return a function that checks whether the member serves linearizable reads.
-
-    The check opens a TCP connection first, because a gRPC call to a closed port is slower to fail.
-    """
+    """Return a check that tries TCP first, because a gRPC call to a closed port is slower to fail."""
 
     def is_ready() -> bool:
         try:
@@ -189,7 +183,6 @@ def _make_readiness_check(process: EtcdProcess, member: EtcdMember) -> Callable[
 def _startup_error(
     process: EtcdProcess, error: MemberUnreachable, cancellation: Cancellation, *, has_port_conflict: bool
 ) -> Exception:
-    """Return the exception that explains why etcd exited before it became ready."""
     if cancellation.is_cancelled:
         return Cancelled(f"the operation was canceled ({cancellation.reason})")
     if has_port_conflict:
@@ -293,8 +286,6 @@ def _stop_process(process: subprocess.Popen[bytes]) -> None:
 
 
 class _IsolatedEtcd:
-    """An etcd process in an isolated network namespace. Implements `IsolatedMember`."""
-
     def __init__(self, process: subprocess.Popen[bytes], directory: Path, replaced: Sequence[str]) -> None:
         self._process = process
         self._directory = directory

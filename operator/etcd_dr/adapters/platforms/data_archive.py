@@ -35,10 +35,7 @@ class DatabaseDelta:
 
 
 def archive_feed(source: Path, delta: DatabaseDelta | None = None) -> StdinFeed:
-    """Return a callable that streams the directory as a tar archive, with the file digests at the end.
-
-    If `delta` is given, the archive contains only the changed blocks of the database.
-    """
+    """Return a callable that streams the directory as a tar archive."""
 
     def write_archive(write: Write) -> None:
         # Avoid tarfile's stream mode ("w|"), which copies its buffer on every write.
@@ -78,9 +75,8 @@ def archive_feed(source: Path, delta: DatabaseDelta | None = None) -> StdinFeed:
 
 
 def _read_chunks(path: Path, blocks: Sequence[int]) -> Iterator[tuple[int, bytes]]:
-    """Yield the first block number and the contents of each run of adjacent blocks.
-
-    Adjacent blocks are merged because the node starts a process for each chunk.
+    """Yield (first block number, contents) for each run of adjacent blocks, because the node starts a process per
+    chunk.
     """
 
     def chunk_key(indexed_block: tuple[int, int]) -> tuple[int, int]:
@@ -128,8 +124,6 @@ def _file_entry(name: str, size: int) -> tarfile.TarInfo:
 
 
 class _HashingTarSource:
-    """A file that is hashed as it is read."""
-
     def __init__(self, file: io.BufferedReader) -> None:
         self._file = file
         self.digest = hashlib.sha256()
@@ -141,8 +135,6 @@ class _HashingTarSource:
 
 
 class _TarOutput(io.RawIOBase):
-    """Adapts a write callback to the file interface that tarfile requires."""
-
     def __init__(self, write: Write) -> None:
         self._write = write
         self._written = 0

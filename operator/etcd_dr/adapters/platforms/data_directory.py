@@ -417,7 +417,6 @@ class DataDirectory:
             )
 
     def _find_deleted_open_file(self, directory: str, pattern: str) -> tuple[str, int] | None:
-        """Return the /proc path and size of a deleted file that etcd still has open, or None if no file matches."""
         result = self._session.run(FIND_DELETED_OPEN_FILE, directory, pattern)
         if result.status == scripts.EXIT_NOT_FOUND:
             return None
@@ -468,10 +467,6 @@ def _peek_database(path: str, session: NodeSession, *, size: int, is_in_use: boo
 
 
 def parse_wal_identity(head: str) -> tuple[WalIdentity | None, str]:
-    """Parse the cluster and member IDs from a hex-encoded WAL header.
-
-    Returns the IDs and an empty string, or None and an error message.
-    """
     try:
         return read_wal_identity(bytes.fromhex(head)), ""
     except ValueError as error:
@@ -494,7 +489,6 @@ def parse_path_status(line: str) -> PathStatus:
 
 
 def _parse_disk_space(stat_output: str) -> DiskSpace | None:
-    """Parse the output of `stat -f -c '%a %S %b %d %c %T'`, or return None if it is malformed."""
     words = stat_output.split(maxsplit=5)
     if len(words) != 6 or not all(word.isdigit() for word in words[:5]):
         return None
@@ -509,6 +503,5 @@ def _parse_disk_space(stat_output: str) -> DiskSpace | None:
 
 
 def _parse_free_bytes(stat_output: str) -> int | None:
-    """Return the free bytes from the output of `stat -f -c '%a %S'`, or None if it is malformed."""
     parts = stat_output.split()
     return int(parts[0]) * int(parts[1]) if len(parts) == 2 and all(part.isdigit() for part in parts) else None

@@ -89,7 +89,6 @@ def _unit_setup(name: str, unit: SystemdUnit, api_server: Mapping[str, str], ses
 
 
 def _parse_manifests(sections: ScriptSections) -> dict[str, bytes]:
-    """Return the manifest contents by file name, skipping the path on the first line of each section."""
     return {file: text.partition("\n")[2].encode() for file, text in sections.with_prefix("at:")}
 
 
@@ -106,7 +105,6 @@ def _api_server_files(manifest: bytes | None, unit: SystemdUnit | None, probe: N
 
 
 def _host_path_or_empty(manifest: bytes, path: str) -> str:
-    """Return the host path of a file in the pod, or an empty string if the file is not on a hostPath volume."""
     with suppress(ManifestUnreadable):
         return host_path(manifest, path) if path else ""
     return ""

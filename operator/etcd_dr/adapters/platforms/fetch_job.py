@@ -90,8 +90,6 @@ class FetchingPod(ShellNode):
 
 
 class FetchJob:
-    """The Job that downloads the snapshot for one pod during a recovery."""
-
     def __init__(
         self,
         pods: StatefulSetApi,

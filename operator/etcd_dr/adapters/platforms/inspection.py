@@ -27,7 +27,6 @@ from etcd_dr.domain.nodes.report import HostCertificate, NodeReport, PathStatus,
 from etcd_dr.errors import Failure, NodeError, NodeUnreachable
 
 CLIENT_FLAGS = ("etcd-cafile", "etcd-certfile", "etcd-keyfile")
-"""The kube-apiserver flags that specify the TLS files for its etcd connection."""
 _FILE_FLAGS = ("cert-file", "key-file", "trusted-ca-file", "peer-cert-file", "peer-key-file", "peer-trusted-ca-file")
 _CA_FLAGS = ("trusted-ca-file", "peer-trusted-ca-file", "etcd-cafile")
 _TCP_LISTEN = "0A"  # include/net/tcp_states.h, TCP_LISTEN
@@ -107,7 +106,6 @@ class ScriptSections:
         return cls(tuple((name, "\n".join(lines)) for name, lines in sections))
 
     def text(self, name: str) -> str | None:
-        """Return the stripped text of the first section with this name, or None if it is missing."""
         return next(iter(self.all(name)), None)
 
     def all(self, name: str) -> tuple[str, ...]:
@@ -117,7 +115,6 @@ class ScriptSections:
         return tuple(line for line in (self.text(name) or "").splitlines() if line.strip())
 
     def with_prefix(self, prefix: str) -> Iterator[tuple[str, str]]:
-        """Yield the name (without the prefix) and text of each section whose name starts with `prefix`."""
         for name, text in self.entries:
             if name.startswith(prefix):
                 yield name.removeprefix(prefix), text
@@ -131,9 +128,8 @@ class ScriptSections:
 class NodeProbe:
     """Runs a series of inspection scripts on one node.
 
-    During a recovery, a failed script raises NodeError. For the `doctor` command (`is_for_doctor`), the probe collects
-    more details and treats a failure as diagnostic information. It keeps the partial output, sets `failure` and
-    `failed_section`, and skips all further scripts. `now` returns the local Unix time.
+    A failed script normally raises NodeError. With `is_for_doctor`, the probe instead keeps the partial output, sets
+    `failure` and `failed_section`, and skips all further scripts.
     """
 
     def __init__(
@@ -153,10 +149,6 @@ class NodeProbe:
         self.failed_section = ""
 
     def query(self, script: str, *arguments: str) -> ScriptSections:
-        """Run a script and return its output sections.
-
-        If the script fails, a `doctor` probe returns the partial output, and any other probe raises NodeError.
-        """
         if self.failure is not None:
             return ScriptSections(())
         self._requested_at = self._requested_at or self._now()
@@ -186,7 +178,6 @@ class NodeProbe:
         return sections
 
     def read_files(self, *names: str) -> dict[str, str]:
-        """Return the contents of files by path, in argument order. Each name may be a glob pattern."""
         if not names:
             return {}
         sections = self.query(_READ_FILES, *names)
@@ -197,16 +188,11 @@ class NodeProbe:
         return (self.query(f"section output\n{script}", *arguments).text("output") or "").encode()
 
     def log(self, script: str, name: str) -> tuple[str, ...]:
-        """Return the last lines of a log, or an empty tuple if it cannot be read.
-
-        The script receives `name` and the number of lines as arguments.
-        """
         with suppress(NodeError):
             return tuple(self.output(script, name, str(LOG_LINES)).decode().splitlines()[-LOG_LINES:])
         return ()
 
     def start_report(self, script: str, *arguments: str) -> tuple[ScriptSections, NodeReport]:
-        """Run the first script, and return its output sections and a report with basic host information."""
         sections = self.query(f"{_HOST_INFO}{_DOCTOR_HOST_INFO if self.is_for_doctor else ''}{script}", *arguments)
         return sections, NodeReport(
             name=self._session.node,
@@ -227,11 +213,7 @@ class NodeProbe:
         *,
         client_files: Mapping[str, str] | None = None,
     ) -> NodeReport:
-        """Return `report` with the data directory state that `inspect_data` finds.
-
-        A `doctor` probe also inspects etcd's TLS files and `client_files`, which maps kube-apiserver's etcd client
-        flags to paths.
-        """
+        """Add the data directory state to `report`. A `doctor` probe also inspects the TLS files."""
         if (etcd := report.etcd) is None:
             return report
         if self.is_for_doctor:
@@ -270,7 +252,6 @@ class NodeProbe:
         return replace(report, files=tuple(files), programs_by_port=programs_by_port, certificates=tuple(certificates))
 
     def _clock_reading(self, text: str) -> ClockReading | None:
-        """Estimate the node's clock offset from the output of `date +%s` and the request and response times."""
         if not text.isdigit() or self._requested_at is None or self._responded_at is None:
             return None
         return ClockReading.between(
@@ -279,19 +260,16 @@ class NodeProbe:
 
 
 def parse_version_output(output: bytes) -> str | None:
-    """Return the version from the output of `etcd --version`, or None if it is missing."""
     return output.decode(errors="replace").partition("\n")[0].rpartition(" ")[2].strip() or None
 
 
 def with_setup(report: NodeReport, settings: EtcdSettings, launch: LaunchConfig | None) -> NodeReport:
-    """Return `report` with etcd's startup configuration, or with the reason why it is unknown."""
     if launch is None:
         return replace(report, unknown_reason=settings.unknown_reason, config_fault=settings.config_fault)
     return replace(report, etcd=launch)
 
 
 def parse_unit_state(name: str, text: str | None) -> UnitState | None:
-    """Parse the output of `systemctl show`, or return None if systemd did not respond."""
     properties = dict(line.partition("=")[::2] for line in (text or "").splitlines() if "=" in line)
     if "LoadState" not in properties:
         return None
@@ -306,7 +284,6 @@ def parse_unit_state(name: str, text: str | None) -> UnitState | None:
 
 
 def _parse_listening_ports(lines: tuple[str, ...]) -> frozenset[int] | None:
-    """Return the listening ports from the lines of /proc/net/tcp and tcp6, or None if there are no lines."""
     sockets = [words for line in lines if len(words := line.split()) > 3 and words[3] == _TCP_LISTEN]
     return frozenset(int(words[1].rpartition(":")[2], 16) for words in sockets) if lines else None
 

@@ -58,10 +58,7 @@ def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Node
 def open_local(
     root: Path, *, cancellation: Cancellation, names: Sequence[str] = (), start: Starter = start_detached
 ) -> NodeGroup:
-    """Return the named nodes under `root`, or by default all directories with a `node.json`, sorted by name.
-
-    `start` launches etcd and its clients. By default, these processes outlive the caller.
-    """
+    """Return the named nodes under `root`, or by default all directories with a `node.json`."""
     nodes = []
     for name in names or sorted(path.parent.name for path in root.glob("*/node.json")):
         shell = LocalShell(name, location=f"local {root / name}", cancellation=cancellation)
@@ -72,14 +69,13 @@ def open_local(
 def local_node(
     directory: Path, *, shell: Shell, cancellation: Cancellation, start: Starter = start_detached
 ) -> ShellNode:
-    """Return the node described by the `node.json` file in `directory`."""
     versions: dict[ProgramFingerprint, str] = {}
     return ShellNode(shell, lambda session: LocalProcessService(session, directory, cancellation, start, versions))
 
 
 @dataclass(frozen=True, slots=True)
 class NodeFile:
-    """A parsed `node.json` file. `read_config` runs the `READ_CONFIG` script for a path and returns its output."""
+    """A parsed `node.json` file."""
 
     etcd: tuple[str, ...]
     log: Path
@@ -91,7 +87,6 @@ class NodeFile:
 
     @classmethod
     def read(cls, path: Path, *, read_config: Callable[[str], bytes]) -> NodeFile:
-        """Parse the file at `path`. Raises ConfigError if it is unreadable or invalid."""
         try:
             text = path.read_text()
             document = json.loads(text)
@@ -114,7 +109,6 @@ class NodeFile:
             ) from error
 
     def settings(self) -> tuple[EtcdSettings, dict[str, str]]:
-        """Return etcd's settings and the contents of the files that define them, keyed by path."""
         program = _read_head(self.etcd[0]) or b""
         settings = EtcdSettings(
             self.etcd[1:],
@@ -134,7 +128,6 @@ class NodeFile:
         return settings.launch(files=files) if settings.knows_data_dir else None
 
     def writer_log(self, name: str) -> Path:
-        """Return the log path for a client process that etcd-dr started."""
         return self.log.with_name(f"{self.log.stem}-{name}.log")
 
     def etcd_matcher(self) -> CommandMatcher:
@@ -254,7 +247,6 @@ class LocalProcessService(EtcdService):
         return self._directory / f"etcd-dr-{self.session.recovery_id}.json"
 
     def _record_once(self, name: str, value: Any) -> Any:
-        """Store `value` unless this recovery already recorded `name`, and return the stored value."""
         state = _read_json(self._state_file)
         if name not in state:
             state[name] = value
@@ -325,7 +317,6 @@ def _command_matcher(command: Sequence[str]) -> CommandMatcher:
 
 
 def _fingerprint(program: str) -> ProgramFingerprint | None:
-    """Return the executable's fingerprint, or None if its path is relative or inaccessible."""
     path = Path(program)
     try:
         stat = path.stat() if path.is_absolute() else None

@@ -26,10 +26,7 @@ _VERSION = re.compile(r":v?(\d+\.\d+\.\d+)")
 
 
 class ManifestUnreadable(ValueError):
-    """Raised if a pod manifest is invalid or does not run etcd in a supported way.
-
-    `config_fault` is set if the cause is an unusable --config-file.
-    """
+    """A pod manifest is invalid or does not run etcd in a supported way."""
 
     def __init__(self, message: str, *, config_fault: ConfigFileFault | None = None) -> None:
         super().__init__(message)
@@ -51,11 +48,7 @@ class EtcdManifest:
 
 
 def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], bytes] = lambda _: b"") -> EtcdManifest:
-    """Parse the etcd pod manifest that was read from `path`.
-
-    `read_config` runs the `READ_CONFIG` script for a host path and returns its output. Raises ManifestUnreadable if the
-    manifest cannot be interpreted.
-    """
+    """Parse an etcd pod manifest. `read_config` runs the `READ_CONFIG` script for a host path."""
     pod = _load(text)
     container = _etcd_container(pod)
     command = _command(container)
@@ -87,16 +80,11 @@ def read_manifest(text: bytes, *, path: str = "", read_config: Callable[[str], b
 
 
 def host_path(text: bytes, path: str) -> str:
-    """Return the host path of a file in the pod's first container.
-
-    Raises ManifestUnreadable if the file is not on a hostPath volume.
-    """
     pod = _load(text)
     return _to_host_path(pod, _containers(pod)[0], path)
 
 
 def manifest_for_join(text: bytes, members: Mapping[str, Sequence[str]]) -> bytes:
-    """Return a copy of the manifest that makes etcd join `members`. Raises ManifestUnreadable if that is impossible."""
     pod = deepcopy(_load(text))
     container = _etcd_container(pod)
     settings = EtcdSettings(_command(container)[1:], _environment(container))
@@ -113,14 +101,12 @@ def manifest_for_join(text: bytes, members: Mapping[str, Sequence[str]]) -> byte
 
 
 def container_and_program(text: bytes) -> tuple[str, str]:
-    """Return the name and program of the pod's first container. Raises ManifestUnreadable if they are unknown."""
     pod = _load(text)
     container = _containers(pod)[0]
     return str(container.get("name", "")), PurePosixPath(_command(container)[0]).name
 
 
 def describe_pod(file: str, text: bytes) -> PodManifest:
-    """Summarize the first container of a pod manifest. Parse errors are reported in the result's `problem` field."""
     try:
         pod = _load(text)
         container = _containers(pod)[0]
@@ -195,7 +181,6 @@ def _environment(container: dict[str, Any]) -> dict[str, str]:
 
 
 def _to_host_path(pod: dict[str, Any], container: dict[str, Any], path: str) -> str:
-    """Translate a container path to a host path, using the most specific mount that contains it."""
     volumes = {
         volume.get("name"): volume.get("hostPath", {}).get("path")
         for volume in pod["spec"].get("volumes") or []

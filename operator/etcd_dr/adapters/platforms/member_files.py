@@ -130,10 +130,9 @@ def _try_read(read: Callable[[], T], source: str, errors: dict[str, str]) -> T |
 
 
 def _newest_snapshot(files: MemberFiles) -> RaftSnapshot | None:
-    """Return the newest readable raft snapshot, or None if there are no snapshots.
+    """Return the newest readable raft snapshot, as etcd does (snap/snapshotter.go, loadMatching).
 
-    This matches etcd's behavior (snap/snapshotter.go, loadMatching). Raises SnapshotUnreadable if all snapshots are
-    unreadable.
+    Raises SnapshotUnreadable if snapshots exist but none is readable.
     """
     failure: RaftSnapshotUnreadable | None = None
     for name in sorted(filter(SNAPSHOT_NAME.fullmatch, files.snapshots), reverse=True):
@@ -147,10 +146,7 @@ def _newest_snapshot(files: MemberFiles) -> RaftSnapshot | None:
 
 
 def _find_v2_requests(files: MemberFiles, *, after_index: int) -> tuple[V2Request, ...]:
-    """Return a sample of the v2 requests in the WAL, with user writes before `QGET` health probes.
-
-    Files are searched from newest to oldest, until one contains a request that etcd did not generate itself.
-    """
+    """Return a sample of the v2 requests in the WAL, with user writes before `QGET` health probes."""
     requests: list[V2Request] = []
     marker_offsets = files.find_v2_markers(wal_files_after(files.logs, after_index))
     for name, last_marker_offset in reversed(list(marker_offsets.items())):

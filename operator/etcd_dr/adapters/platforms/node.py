@@ -97,7 +97,6 @@ class EtcdService(ABC):
     def restore_launch(self) -> None: ...
 
     def data_directory(self) -> DataDirectory:
-        """Return etcd's configured data directory. Raises NodeFault if it cannot be determined."""
         launch, owner = self.read_launch()
         if launch is None:
             raise self.session.fault(
@@ -134,10 +133,7 @@ class EtcdService(ABC):
 
 
 class ShellNode:
-    """A node that is inspected and controlled through a shell.
-
-    `create_service` returns the platform's `EtcdService` for a session.
-    """
+    """A node that is inspected and controlled through a shell."""
 
     def __init__(self, shell: Shell, create_service: Callable[[NodeSession], EtcdService]) -> None:
         self._shell = shell
@@ -308,7 +304,6 @@ def _with_database_metadata(report: NodeReport, launch: LaunchConfig, session: N
 
 
 def _with_records(report: NodeReport, launch: LaunchConfig, session: NodeSession, *, reads_log: bool) -> NodeReport:
-    """Add the on-disk state that the member will load at its next start to the report."""
     member_id = report.data.member_id if report.data is not None else None
     try:
         files = DataDirectory.from_launch(launch, session.with_time_fraction(3 / 4)).files()
@@ -339,11 +334,7 @@ class NodeGroup:
 def open_over_ssh(
     section: ControlPlaneSection, cancellation: Cancellation, *, create_service: Callable[..., EtcdService]
 ) -> NodeGroup:
-    """Return the nodes of an ssh-based platform without connecting to them.
-
-    `create_service` is called with a session and an `address` keyword argument. If a node is the local machine, it is
-    accessed without ssh.
-    """
+    """Return the nodes without connecting to them. The local machine is accessed without ssh."""
     nodes = []
     for node in section.nodes:
         address = node.address or node.name

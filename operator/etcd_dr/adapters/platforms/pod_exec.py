@@ -42,7 +42,6 @@ class _InputClosed(Exception):
 
 
 def open_exec(api: KubernetesApi, pod_path: str, container: str, *, seconds: float) -> PodStream:
-    """Start the launcher in a container, and return the stream for an ExecSession. Raises KubernetesError."""
     query = [("command", word) for word in ("sh", "-c", _LAUNCHER)]
     query += [("container", container), ("stdin", "1"), ("stdout", "1"), ("stderr", "1")]
     return api.websocket(f"{pod_path}/exec", query, protocol=_PROTOCOL, seconds=seconds)
@@ -61,10 +60,6 @@ class ExecSession:
         self._is_closed = False
 
     def run(self, command: Sequence[str], feed: StdinFeed | None) -> ProgramResult:
-        """Run the command and return its result.
-
-        Raises ExecInterrupted if no exit status arrives. Exceptions from `feed` and `write` propagate.
-        """
         line = shlex.join(command).replace("\\", "\\\\").replace("\n", "\\n")
         with suppress(_InputClosed):
             self._send_input(f"{line}\n".encode(errors="surrogateescape"))

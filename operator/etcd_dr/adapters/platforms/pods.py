@@ -83,7 +83,6 @@ class StatefulSetControlPlane:
 
     @cached_property
     def nodes(self) -> Sequence[PodNode]:
-        """The member nodes, listed from the Kubernetes API on first access. Raises NodeError if the request fails."""
         image = self._section.keeper_image or self._section.image or _DEFAULT_UTILITY_IMAGE
         with as_node_errors(str(self.api)):
             members = self.api.report().members
@@ -273,7 +272,6 @@ class PodService(EtcdService):
         return ""
 
     def _retain_volume_command(self, claim: Document) -> str:
-        """Return the command line that retains the volume of a PVC and then deletes the pod."""
         policy = json.dumps({"spec": {"persistentVolumeReclaimPolicy": "Retain"}})
         retain_command = self.report.kubectl("patch", "pv", claim["spec"].get("volumeName", "VOLUME"), "-p", policy)
         return f"{retain_command} && {self.report.kubectl('delete', 'pod', self._name)}"
@@ -382,7 +380,6 @@ class PodService(EtcdService):
         return ""
 
     def raise_if_unsafe_to_delete(self) -> None:
-        """Raise NodeFault if deleting the pod could destroy its data."""
         for name, claim in self._claims.items():
             if claim is not None and "deletionTimestamp" in claim["metadata"] and self._name in self.report.pods:
                 raise self.session.fault(
@@ -404,7 +401,6 @@ class PodService(EtcdService):
             )
 
     def log(self) -> tuple[str, ...]:
-        """Return the last lines of etcd's log, each prefixed with a timestamp."""
         pod = self.report.pods.get(self._name)
         status = self.report.status(self._name)
         if not status:

@@ -55,7 +55,7 @@ _MAX_PATCH_ATTEMPTS = 20
 
 
 class SchedulingGate:
-    """Stops and starts the pods of one StatefulSet by adding and removing a scheduling gate.
+    """Stops and starts the pods of one StatefulSet.
 
     All members share the pod template, so a lock serializes changes to it. `until` is a deadline on the monotonic
     clock. Methods can raise KubernetesError, NodeFault or Cancelled.
@@ -114,7 +114,6 @@ class SchedulingGate:
         self._replace_pod(name, is_acceptable=is_gated, until=until)
 
     def recreate(self, name: str, overrides: Document, *, until: float) -> None:
-        """Recreate a gated pod with `overrides` applied to the fields of its etcd container."""
 
         def build_patch(statefulset: StatefulSet) -> Document:
             return {"spec": {"template": _template_patch(statefulset, is_held=True, overrides=overrides)}}
@@ -201,7 +200,6 @@ class SchedulingGate:
         self.pods.api.merge(self.pods.path_of("pods", name), patch)
 
     def wait(self, poll: Callable[[], T | None], description: str, until: float, *, is_cancelable: bool = True) -> T:
-        """Call `poll` until it returns a truthy value, and return that value. Raises NodeFault on timeout."""
         while not (result := poll()):
             if time.monotonic() >= until:
                 next_step = hint(
@@ -231,9 +229,9 @@ class SchedulingGate:
         return statefulset
 
     def _patch_statefulset(self, build_patch: Callable[[StatefulSet], Document], *, until: float) -> StatefulSet:
-        """Apply a merge patch, and return the StatefulSet after its controller has observed the change.
+        """Apply a merge patch and wait until the controller has observed it.
 
-        `build_patch` receives the current StatefulSet and is called again after each conflict.
+        `build_patch` runs again after each conflict.
         """
         with self._template_lock:
             for attempts_left in reversed(range(_MAX_PATCH_ATTEMPTS)):
@@ -343,7 +341,6 @@ class SchedulingGate:
 
 
 def _template_patch(statefulset: StatefulSet, *, is_held: bool, overrides: Document | None = None) -> Document:
-    """Return a merge patch that resets the pod template, optionally adding the gate and etcd container overrides."""
     template = statefulset.template
     etcd = statefulset.container_in(template)
     spec = template["spec"]

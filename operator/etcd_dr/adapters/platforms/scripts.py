@@ -31,9 +31,8 @@ EXIT_NOT_FOUND = 12
 EXIT_STILL_RUNNING = 13
 
 FILTER_LOG = """grep -v 'rejected connection' | tail -n "$2\""""
-"""A pipeline that drops "rejected connection" messages from a log and keeps the last $2 lines.
-
-If client or peer certificates have expired, etcd logs dozens of these messages per second, hiding other errors.
+"""Keeps the last $2 log lines without "rejected connection" messages, which hide other errors after certificates
+expire.
 """
 
 JOURNAL = r"""
@@ -42,10 +41,9 @@ journal() {
     sed 's/^\([^ ]*T[^ ]*\) [^ ]* [^ ]*: /\1 /'
 }
 """
-"""Defines the shell function `journal UNIT LINE_COUNT`, which prints the tail of a unit's journal.
+"""Defines the shell function `journal UNIT LINE_COUNT`.
 
-As in container logs, each line starts with a full timestamp, because the program's own timestamps may lack a year or
-time zone. Host and program names are removed.
+Each line starts with a full timestamp, because the program's own timestamps may lack a year or time zone.
 """
 
 PREAMBLE = """\

@@ -31,7 +31,6 @@ class SelinuxLevels:
 
     @classmethod
     def parse(cls, output: bytes) -> SelinuxLevels:
-        """Parse the output of READ_CONTEXTS. If there are several volumes, prefer a level with categories."""
         process, *volumes = map(_parse_level, output.decode(errors="replace").split("\n"))
         return cls(process, max(volumes, key=len, default=""))
 

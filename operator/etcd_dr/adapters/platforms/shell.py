@@ -1,20 +1,15 @@
 """Runs scripts on a node, either with the local `sh` or through the user's OpenSSH client.
 
-Scripts are fixed strings from this package. Variable input is passed as arguments and is never evaluated. Exit status 0
-means success, and statuses 10 to 39 are script-specific results. Any other status is a failure, which is classified by
-the end of standard error.
+Scripts are fixed strings from this package. Variable input is passed as arguments and is never evaluated.
 
 Over ssh:
 
-- The user's configuration, agent, jump hosts and known hosts apply. ssh never prompts (BatchMode), and no additional
-  hosts are trusted.
-- All calls share one connection (ControlMaster), whose socket is in a private directory. The connection is closed by
-  `close`, or expires shortly after the command is killed.
-- Each script prints a start marker. Earlier output, such as a banner or an `echo` in ~/.bashrc, is discarded.
+- The user's configuration applies. ssh never prompts, and no additional hosts are trusted.
+- All calls share one connection (ControlMaster), whose socket is in a private directory. It expires shortly after the
+  command is killed.
+- Output before a script's start marker, such as a banner, is discarded.
 - Each script prints an end marker on standard error, because status 255 can come from either ssh or the remote command.
-  If the marker is missing, the failure occurred outside the script.
-- The remote command is `sh -c SCRIPT etcd-dr ARGUMENT...` with every word quoted. The login shell must support single
-  quotes, as Bourne shells and fish do.
+- The login shell must support single quotes, as Bourne shells and fish do.
 """
 
 from __future__ import annotations
@@ -72,11 +67,8 @@ _HOST_KEY_REJECTED = re.compile(r"host key verification failed", re.IGNORECASE)
 class Shell(Protocol):
     """Runs shell scripts on one node.
 
-    Attributes:
-        node: The node name to use in errors.
-        location: A human-readable description of where the node is.
-        login: A command prefix that runs one additional argument on the node.
-        can_copy_locally: Whether local files can be linked or copied into place instead of streamed.
+    `login` is a command prefix that runs one additional argument on the node. `can_copy_locally` means that local files
+    can be linked or copied into place instead of streamed.
     """
 
     @property
@@ -106,11 +98,7 @@ class Shell(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class NodeSession:
-    """A series of scripts on one node that share a deadline.
-
-    `until` is the deadline on the monotonic clock. During a recovery, `recovery_id` is used to name the files that are
-    left on the node.
-    """
+    """A series of scripts on one node that share the deadline `until` on the monotonic clock."""
 
     shell: Shell
     until: float
@@ -129,17 +117,14 @@ class NodeSession:
 
     @property
     def seconds_left(self) -> float:
-        """The time until the deadline, with a minimum of 0.1 seconds."""
         return max(0.1, self.until - time.monotonic())
 
     def with_time_fraction(self, fraction: float) -> NodeSession:
-        """Return a copy of the session that is limited to a fraction of the remaining time."""
         return replace(self, until=self.until - (1 - fraction) * self.seconds_left)
 
     def run(
         self, script: str, *arguments: str, feed: StdinFeed | None = None, write: Write | None = None
     ) -> ProgramResult:
-        """Call `Shell.run` with the session's remaining time as the timeout."""
         return self.shell.run(script, *arguments, deadline=self.seconds_left, feed=feed, write=write)
 
     def output(self, script: str, *arguments: str) -> bytes:
@@ -152,19 +137,15 @@ class NodeSession:
         return self.shell.run(full_script, *arguments, deadline=self.seconds_left + _GRACE_SECONDS)
 
     def write_file(self, path: str, body: bytes, *, mode: str) -> None:
-        """Atomically create or overwrite a file that etcd-dr owns."""
         self.run(WRITE_FILE, path, mode, feed=lambda write: write(body))
 
     def log(self, script: str, name: str) -> tuple[str, ...]:
-        """Return the last lines of a log. The script receives `name` and the number of lines as arguments."""
         return tuple(self.output(script, name, str(LOG_LINES)).decode(errors="replace").splitlines()[-LOG_LINES:])
 
     def fault(self, message: str, **details: Any) -> NodeFault:
-        """Return a NodeFault for this node. Keyword arguments are passed to its constructor."""
         return NodeFault(message, subject=self.node, **details)
 
     def log_tail_context(self, script: str, name: str) -> dict[str, str]:
-        """Return the last lines of a log as error context, extending the deadline slightly to read them."""
         try:
             lines = replace(self, until=self.until + _GRACE_SECONDS).log(script, name)[-10:]
         except NodeError:
@@ -173,8 +154,6 @@ class NodeSession:
 
 
 class LocalShell:
-    """A `Shell` that uses the local `sh` or a compatible program such as `busybox sh`."""
-
     can_copy_locally = True
     login = ""
 
@@ -262,7 +241,6 @@ class SshShell:
         )
 
     def close(self) -> None:
-        """Close the shared connection. This method is idempotent."""
         if self._socket_dir is None:
             return
         with contextlib.suppress(OSError, subprocess.SubprocessError):
@@ -332,7 +310,6 @@ class SshShell:
             return self._socket_dir
 
     def _classify_failure(self, result: ProgramResult) -> NodeError:
-        """Return the error for an ssh command that exited without printing the script's end marker."""
         errors = result.errors
         last_line = collapse_whitespace(
             next((line for line in reversed(errors.splitlines()) if line.strip()), f"exit status {result.status}")
@@ -390,7 +367,6 @@ class AfterMarkerWriter:
 
 
 def check_script_result(result: ProgramResult, *, node: str, description: str) -> ProgramResult:
-    """Return `result` if its exit status is expected, or raise a NodeError that quotes its last error line."""
     if result.status == 0 or result.status in _RESULT_STATUSES:
         return result
     lines = [line for line in result.errors.splitlines() if line.strip()]

@@ -22,7 +22,6 @@ _PROBE_SECONDS = 20.0
 
 
 def try_direct_connection(endpoint: Endpoint) -> OSError | None:
-    """Try a direct TCP connection, and return the error or None on success."""
     try:
         endpoint.dial(_CONNECT_SECONDS).close()
     except OSError as error:
@@ -42,7 +41,7 @@ def allows_forwarding(shell: SshShell, endpoint: Endpoint, cancellation: Cancell
 
 
 class SshTunnel:
-    """Implements adapters.connections.Tunnel with one `ssh -W` process for each connection."""
+    """A `Tunnel` with one `ssh -W` process per connection."""
 
     def __init__(self, shell: SshShell, endpoint: Endpoint) -> None:
         self._shell = shell
@@ -60,7 +59,6 @@ class SshTunnel:
         return client_end
 
     def _forward(self, connection: socket.socket) -> None:
-        """Run ssh until either side closes the connection."""
         command = self._shell.forward_command(self._endpoint.address)
         with connection, tempfile.TemporaryFile() as errors:
             descriptor = connection.fileno()

@@ -54,7 +54,6 @@ _WRITER_GRACE_SECONDS = 0
 _ETCD_GRACE_SECONDS = 20
 _KUBELET_STOP_SECONDS = 2
 _KUBELET_START_SECONDS = 15.0
-"""The time within which a healthy kubelet normally starts a pod after its manifest is restored."""
 _API_PORT = "6443"
 _WILDCARD_ADDRESSES = ("0.0.0.0", "::")  # noqa: S104 - only used for comparison
 _KUBECONFIG_BYTES = 1 << 20
@@ -64,8 +63,6 @@ _TIMEOUT_STATUSES = (124, 137, 143)
 
 
 class _PodManifestFile(NamedTuple):
-    """The current path and the contents of a pod manifest."""
-
     path: str
     text: bytes
 
@@ -97,7 +94,6 @@ class StaticPodService(EtcdService):
 
     @property
     def recovery_dir(self) -> str:
-        """The directory in which this recovery stores the manifests of stopped pods."""
         return f"{self._parent_dir}/etcd-dr-{self.session.recovery_id}"
 
     def inspect(self, probe: NodeProbe) -> NodeReport:
@@ -199,7 +195,6 @@ class StaticPodService(EtcdService):
         self._restore_pods(self._writers)
 
     def _restore_pods(self, files: Sequence[str]) -> tuple[str, ...]:
-        """Restore the manifests of previously running pods in reverse order, and return the component names."""
         restored = (
             self.session.output(static_pod_scripts.LIST_PREVIOUSLY_ACTIVE, self.recovery_dir, *reversed(files))
             .decode()
@@ -285,7 +280,6 @@ class StaticPodService(EtcdService):
         self.session.output(static_pod_scripts.RESTORE_ORIGINAL_MANIFEST, *self._script_arguments(self._file))
 
     def _install_join_manifest(self, text: bytes, joins: Mapping[str, Sequence[str]]) -> None:
-        """Replace the manifest in the recovery directory with a copy that makes etcd join the cluster."""
         try:
             join_manifest = manifest_for_join(text, joins)
         except ManifestUnreadable as error:
@@ -297,8 +291,7 @@ class StaticPodService(EtcdService):
     def _move_away(self, *files: str, also_find: Sequence[str] = ()) -> tuple[list[str], dict[str, _PodManifestFile]]:
         """Move manifests to the recovery directory.
 
-        Returns the names of the files that were in place before the recovery, and the current path and contents of each
-        manifest in `files` and `also_find`.
+        Return the names of those originally in place, and all manifests found.
         """
         directories = (self._manifests_dir, self._parent_dir, self.recovery_dir)
         probe = NodeProbe(self.session, is_for_doctor=False)
@@ -323,7 +316,6 @@ class StaticPodService(EtcdService):
         return self._manifests_dir, file, self.recovery_dir
 
     def _find_manifests(self, *files: str) -> dict[str, _PodManifestFile]:
-        """Return the current path and contents of each manifest, omitting missing files."""
         if not files:
             return {}
         probe = NodeProbe(self.session, is_for_doctor=False)
@@ -332,10 +324,7 @@ class StaticPodService(EtcdService):
         )
 
     def _manifest(self) -> EtcdManifest | None:
-        """Return etcd's manifest even if a recovery moved it, or None if it is missing.
-
-        Raises NodeFault if the manifest is invalid.
-        """
+        """Return etcd's manifest, even if a recovery moved it."""
         manifest_file = self._find_manifests(self._file).get(self._file)
         return self._parse_manifest(*manifest_file) if manifest_file is not None else None
 
@@ -370,7 +359,6 @@ class StaticPodService(EtcdService):
         return False
 
     def _container_of(self, file: str, manifest_file: _PodManifestFile | None) -> tuple[str, str]:
-        """Return the names of a pod's container and program."""
         if manifest_file is not None:
             if file in self._writers:
                 with self._translate_manifest_errors(file):
@@ -382,12 +370,7 @@ class StaticPodService(EtcdService):
     def _stop_containers(
         self, *containers: tuple[str, str, str], kubelet_wait_seconds: int, grace_seconds: int
     ) -> None:
-        """Stop containers and wait until they have exited.
-
-        Each container is given as its name, its program and an identifying flag, which may be empty. Containers that
-        the kubelet has not stopped within `kubelet_wait_seconds` are stopped directly, with `grace_seconds` to shut
-        down.
-        """
+        """Stop containers, given as (name, program, identifying flag), and wait until they have exited."""
         arguments = [word for container in containers for word in container]
         result = self.session.run_polling(
             static_pod_scripts.STOP_CONTAINERS_AND_WAIT, str(kubelet_wait_seconds), str(grace_seconds), *arguments
@@ -469,14 +452,12 @@ def _container_status(container: dict[str, Any]) -> ContainerStatus:
 
 
 def _api_server_url(settings: Mapping[str, str], *, address: str) -> str:
-    """Return the external URL of a kube-apiserver that runs with these flags."""
     advertised = settings.get("advertise-address", "")
     host = advertised if advertised and advertised not in _WILDCARD_ADDRESSES else address
     return f"https://{join_host_port(host, settings.get('secure-port') or _API_PORT)}"
 
 
 def _parse_manifest_files(sections: ScriptSections) -> dict[str, _PodManifestFile]:
-    """Parse the output of the `FIND_MANIFESTS` script into a mapping keyed by file name."""
     manifest_files = {}
     for file, section in sections.with_prefix("at:"):
         path, _, text = section.partition("\n")

@@ -142,14 +142,11 @@ for unit in "$@"; do asked "writer:$unit" systemctl show -p "$properties" -- "$u
 
 @dataclass(frozen=True, slots=True)
 class SystemdUnit:
-    """The properties of a systemd unit, and its environment files in the order in which systemd reads them."""
-
     properties: Mapping[str, str]
     environment_files: tuple[str, ...]
 
     @classmethod
     def parse(cls, show_output: str) -> SystemdUnit:
-        """Parse the output of `systemctl show`."""
         pairs = [line.partition("=")[::2] for line in show_output.splitlines() if "=" in line]
         files = [_ENVIRONMENT_FILE.fullmatch(value) for name, value in pairs if name == "EnvironmentFiles"]
         return cls(dict(pairs), tuple(match[1] for match in files if match is not None))
@@ -168,19 +165,15 @@ class SystemdUnit:
 
     @property
     def owner(self) -> str:
-        """The unit's `user:group` in chown format, or an empty string if it runs as root by default."""
         return f"{self.get('User')}:{self.get('Group')}" if self.get("User") else ""
 
     def server(self, environment_files: Iterable[str]) -> DistributionServer | None:
-        """Return the Kubernetes distribution server that this unit starts, or None if it starts another program."""
         server = server_from_command(self.command(self.environment(environment_files)))
         return replace(server, environment_files=self.environment_files) if server is not None else None
 
     def settings(self, environment_files: Iterable[str], *, script: bytes = b"") -> tuple[str, EtcdSettings]:
-        """Return the unit's program and etcd settings.
-
-        `environment_files` provides the contents of the environment files in order. If the program is a wrapper script,
-        pass its contents as `script`.
+        """Return the unit's program and etcd settings, given the contents of its environment files and any wrapper
+        script.
         """
         environment = self.environment(environment_files)
         command = self.command(environment)
@@ -196,7 +189,6 @@ class SystemdUnit:
         return program, EtcdSettings(command[1:] if is_etcd else (), variables, uncertainty=uncertainty)
 
     def environment(self, files: Iterable[str]) -> dict[str, str]:
-        """Return the unit's variables, given the contents of its environment files."""
         try:
             assignments = shlex.split(self.get("Environment"))
         except ValueError:
@@ -207,7 +199,6 @@ class SystemdUnit:
         return environment
 
     def command(self, environment: Mapping[str, str]) -> list[str]:
-        """Return the last ExecStart command as a list of words, with variables expanded."""
         commands = _ARGV.findall(self.get("ExecStart"))
         words: list[str] = []
         for word in commands[-1].split() if commands else ():
@@ -226,11 +217,7 @@ def read_settings(
     read_config: Callable[[str], bytes],
     read_script: Callable[[str], bytes] = lambda _: b"",
 ) -> tuple[str, EtcdSettings, dict[str, str]]:
-    """Return the unit's program, its etcd settings, and the contents of the files that define them by path.
-
-    `read_files` returns file contents by path. `read_config` runs the `READ_CONFIG` script for a path. `read_script`
-    returns the contents of a program if it is a script.
-    """
+    """Return the unit's program, its etcd settings, and the contents of the files that define them by path."""
     files = read_files(unit.environment_files)
     if server := unit.server(files.values()):
         server_configs = read_files([server.distribution.config_file, f"{server.distribution.config_file}.d/*.yaml"])
@@ -254,10 +241,6 @@ def read_settings(
 
 
 def resolve_launch(unit: SystemdUnit, settings: EtcdSettings, files: Mapping[str, str]) -> LaunchConfig | None:
-    """Return etcd's startup configuration, or None if its data directory is unknown.
-
-    Relative paths are resolved against the unit's working directory. `files` is passed to `EtcdSettings.launch`.
-    """
     if not settings.knows_data_dir:
         return None
     wal_dir = settings.get("wal-dir")
@@ -275,7 +258,6 @@ def _absolute(unit: SystemdUnit, path: str) -> str:
 
 
 def parse_environment_file(text: str) -> dict[str, str]:
-    """Parse a systemd EnvironmentFile, handling comments, quotes and line continuations."""
     variables = {}
     for line in text.replace("\\\n", "").splitlines():
         name, equals, value = line.strip().partition("=")
@@ -289,7 +271,6 @@ def parse_environment_file(text: str) -> dict[str, str]:
 
 
 def split_unit_files(cat_output: str) -> dict[str, str]:
-    """Return the files that `systemctl cat` printed, by path."""
     lines_by_path: dict[str, list[str]] = {}
     lines: list[str] = []
     for line in cat_output.splitlines():
@@ -301,7 +282,6 @@ def split_unit_files(cat_output: str) -> dict[str, str]:
 
 
 def raw_exec_start(cat_output: str, *, exclude: str) -> str:
-    """Return the last ExecStart value in `systemctl cat` output, ignoring files whose path contains `exclude`."""
     exec_start = ""
     is_included = True
     section = ""
@@ -317,7 +297,6 @@ def raw_exec_start(cat_output: str, *, exclude: str) -> str:
 
 
 def format_join_drop_in(exec_start: str, flags: Sequence[str], *, environment_file: str | None) -> str:
-    """Return a drop-in that appends flags to the start command and optionally adds an environment file."""
     lines = [
         "# Written by etcd-dr so that etcd joins an existing cluster. `etcd-dr recover abort` removes this file.",
         "[Service]",
@@ -330,7 +309,6 @@ def format_join_drop_in(exec_start: str, flags: Sequence[str], *, environment_fi
 
 
 def _quote(word: str) -> str:
-    """Quote an argument for a unit file, escaping specifiers (%) and variable references ($)."""
     escaped = word.replace("\\", "\\\\").replace('"', '\\"').replace("%", "%%").replace("$", "$$")
     return f'"{escaped}"'
 
@@ -343,16 +321,12 @@ def open_nodes(section: ControlPlaneSection, cancellation: Cancellation) -> Node
 
 @dataclass(frozen=True, slots=True)
 class _UnitStartup:
-    """A systemd unit with the program and etcd settings that it starts."""
-
     unit: SystemdUnit
     program: str
     settings: EtcdSettings
 
 
 class SystemdService(EtcdService):
-    """Controls the etcd systemd unit on one node."""
-
     def __init__(self, session: NodeSession, settings: SystemdSection) -> None:
         super().__init__(session)
         self._settings = settings
@@ -368,10 +342,6 @@ class SystemdService(EtcdService):
         return replace(report, log_tail=probe.log(_LOG, self._unit))
 
     def _inspect_unit(self, probe: NodeProbe) -> tuple[NodeReport, _UnitStartup | None]:
-        """Return a node report and the unit's startup settings, which are None if the unit does not exist.
-
-        Raises NodeError if systemd cannot be queried, unless the probe is for the `doctor` command.
-        """
         arguments = self._unit, self._settings.drop_ins, f"{PROPERTIES},Result,NRestarts", *self._settings.writers
         sections, report = probe.start_report(_INSPECT, *arguments)
         if not probe.is_for_doctor:  # a writer whose state is unknown may still be running

@@ -22,8 +22,6 @@ _SSH_CONFIG_SECONDS = 5.0
 
 
 class LocalNodeShell(LocalShell):
-    """A shell for the control-plane node on which etcd-dr itself is running."""
-
     # The data directories of all members are built from one hard-linked database. Streaming this member's directory,
     # as for any other node, keeps the running etcd from writing to the other members' copy.
     can_copy_locally = False
@@ -33,7 +31,6 @@ class LocalNodeShell(LocalShell):
 
 
 def open_shell(node: NodeSection, settings: SshSection, cancellation: Cancellation) -> Shell:
-    """Return a local shell if the node is this machine and we are root, otherwise an ssh shell."""
     address = node.address or node.name
     if not isinstance(node, LocalNodeSection):
         ssh = SshShell(node.name, address=address, settings=settings, cancellation=cancellation)
@@ -88,7 +85,6 @@ def _is_ip_address(host: str) -> bool:
 
 
 def _effective_ssh_settings(address: str, settings: SshSection) -> dict[str, str]:
-    """Return the settings that `ssh -G` prints for an address. Without an ssh client, only the port is known."""
     command = ["ssh", "-G"]
     if settings.config_file is not None:
         command += ["-F", str(settings.config_file)]

@@ -53,7 +53,6 @@ from etcd_dr.hints import ShellCommand, hint
 from etcd_dr.ports.context import Cancellation, raise_if_cancelled
 
 MEMBER_LABEL = "etcd-dr.io/member"
-"""The label that identifies the etcd pod whose PVCs a utility pod mounts."""
 POLL_INTERVAL_SECONDS = 0.25
 _POD_LIFETIME_SECONDS = 6 * 3600
 _DELETION_SECONDS = 15.0
@@ -91,7 +90,6 @@ _SKIP_CHOWN_UNLESS_ROOT = 'if [ "$(id -u)" != 0 ]; then chown() { :; }; fi\n'
 
 @contextmanager
 def as_node_errors(node: str) -> Iterator[None]:
-    """Convert Kubernetes API errors to the corresponding NodeError subclasses."""
     try:
         yield
     except ApiDenied as error:
@@ -113,7 +111,6 @@ def as_node_errors(node: str) -> Iterator[None]:
 
 
 def describe_pod_state(pod: Document, container: str) -> str:
-    """Return the reason why a pod is not running, as reported by the scheduler or the kubelet."""
     status = pod.get("status", {})
     state = container_status(pod, container).get("state", {})
     unmet = [condition for condition in status.get("conditions") or () if condition["status"] == "False"]
@@ -126,9 +123,9 @@ def describe_pod_state(pod: Document, container: str) -> str:
 def build_utility_pod(
     statefulset: StatefulSet, report: StatefulSetReport, member: str, *, image: str, writes: bool, level: str = ""
 ) -> dict[str, Any]:
-    """Return the metadata and spec of a pod that mounts a member's volumes at the same paths as etcd.
+    """Build the pod's metadata and spec.
 
-    The caller must set the container's command. `level` overrides the SELinux level inherited from the member.
+    The caller must set the command. `level` overrides the member's SELinux level.
     """
     # Prefer the live pod, which includes changes by admission controllers, such as the user ID on OpenShift.
     member_pod = report.pods.get(member) or statefulset.template
@@ -205,7 +202,6 @@ def build_utility_pod(
 
 
 def _remove_volumes(pod: dict[str, Any], statefulset: StatefulSet) -> None:
-    """Remove a utility pod's volumes, and let it run on any node that the StatefulSet permits."""
     spec = pod["spec"]
     spec["volumes"] = []
     spec["containers"][0]["volumeMounts"] = []
@@ -222,7 +218,6 @@ def _configured_level(statefulset: StatefulSet, report: StatefulSetReport, membe
 
 
 def _as_optional(volume: Document) -> Document | None:
-    """Return a copy of a Secret, ConfigMap or projected volume marked as optional, or None for other volume types."""
 
     def optional(source: Document) -> dict[str, Any]:
         return {kind: {**source[kind], "optional": True} for kind in ("secret", "configMap") if kind in source}
@@ -273,10 +268,7 @@ def _affinity(statefulset: StatefulSet, *, node: str | None) -> Document:
 
 
 def delete_utility_pods(pods: StatefulSetApi, *, member: str = "") -> int:
-    """Delete the utility pods of a StatefulSet or of one member, including pods left by killed commands.
-
-    Returns the number of pods that still existed, including terminating pods.
-    """
+    """Delete utility pods, including those left by killed commands, and return how many still existed."""
     selector = f"{STATEFULSET_LABEL}={pods.name}"
     if member:
         selector += f",{MEMBER_LABEL}={member}"
@@ -332,11 +324,7 @@ class UtilityPodShell:
         return self._run_script(stream, script, arguments, until=until, feed=feed, write=write)
 
     def check_transport(self, *, deadline: float, mounts_volumes: bool, with_port_forward: bool) -> None:
-        """Verify that a utility pod starts, has the required programs, and receives streamed data intact.
-
-        `with_port_forward` also verifies that port-forwards are allowed. If `mounts_volumes` is false, the check uses a
-        temporary pod without the member's volumes. Raises NodeError if a check fails.
-        """
+        """Raise NodeError unless a utility pod starts, has the required programs, and receives streamed data intact."""
         if mounts_volumes:
             self._test_transport(deadline, with_port_forward=with_port_forward)
             return
@@ -347,7 +335,6 @@ class UtilityPodShell:
             shell._test_transport(deadline, with_port_forward=with_port_forward)
 
     def close(self) -> None:
-        """Delete the utility pod. The next script gets a new, read-only pod."""
         self.needs_write_access = False
         self._delete()
 
@@ -424,7 +411,6 @@ class UtilityPodShell:
         return {"metadata": metadata, "spec": pod["spec"] | {"affinity": _affinity_for_node(node)}}
 
     def _ensure_running(self, until: float) -> str:
-        """Start the utility pod if necessary, and return its name."""
         with self._pod_lock:
             if self._pod_name and not self._is_running:
                 pod = self._pods.find("pods", self._pod_name) or {}
@@ -441,7 +427,6 @@ class UtilityPodShell:
             return self._pod_name
 
     def _start(self, until: float) -> None:
-        """Replace the utility pod with a running pod that has the required access and SELinux level."""
         raise_if_cancelled(self._cancellation)
         self._pods.require_scheduling_gates()
         report = self._pods.report(with_volumes=False)
@@ -493,9 +478,9 @@ class UtilityPodShell:
         preferred_level: str = "",
         until: float,
     ) -> None:
-        """Create the pod and wait until it is running.
+        """Create the pod and wait until it runs.
 
-        `preferred_level` is used as the SELinux level if `level` is empty and admission control allows it.
+        Without `level`, `preferred_level` applies if admission control allows it.
         """
         self._delete_and_wait(until)
         pod = build_utility_pod(

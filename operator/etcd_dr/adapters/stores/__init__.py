@@ -33,10 +33,6 @@ def is_valid_segment(text: str) -> bool:
 
 
 def is_valid_key(text: str, *, allow_empty_segments: bool = False) -> bool:
-    """Return whether `text` is a valid object key.
-
-    With `allow_empty_segments`, any segment except the last may be empty.
-    """
     if len(text) <= MAX_SEGMENT_BYTES and _PLAIN_KEY.fullmatch(text):
         return True
     *folders, name = text.split("/")
@@ -45,21 +41,18 @@ def is_valid_key(text: str, *, allow_empty_segments: bool = False) -> bool:
 
 
 def validate_key(key: str, *, store: str, allow_empty_segments: bool = False) -> str:
-    """Return `key` if it is valid, or raise StoreError with the URL `store` as its subject."""
     if not is_valid_key(key, allow_empty_segments=allow_empty_segments):
         raise _invalid_key_error(key, store=store)
     return key
 
 
 def validate_prefix(prefix: str, *, store: str) -> str:
-    """Return `prefix` if it is empty or a valid key with an optional trailing slash, or raise StoreError."""
     if prefix and not is_valid_key(prefix.removesuffix("/")):
         raise _invalid_key_error(prefix, store=store)
     return prefix
 
 
 def validate_folder(prefix: str, *, store: str) -> str:
-    """Return `prefix` if it is empty or a valid key followed by a slash, or raise StoreError."""
     if prefix and not prefix.endswith("/"):
         raise _invalid_key_error(prefix, store=store)
     return validate_prefix(prefix, store=store)

@@ -130,8 +130,8 @@ _STAGING_PATH = re.compile(r"\.uploads/(?P<key>.+)~(?P<token>(?P<begun_at>\d{8}T
 class FileTree:
     """File operations that are confined to a root directory.
 
-    Paths are sequences of validated segments. They are resolved one segment at a time without following symbolic links.
-    New directories have mode 0700 and are synced to disk. Use `translate_errors` to convert OSError to StoreError.
+    Paths are sequences of validated segments, and symbolic links are never followed. New directories have mode 0700 and
+    are synced to disk.
     """
 
     def __init__(self, root: Path) -> None:
@@ -142,7 +142,6 @@ class FileTree:
 
     @contextmanager
     def translate_errors(self, key: str = "") -> Iterator[None]:
-        """Convert an OSError raised in the `with` block to a StoreError for `key`."""
         try:
             yield
         except OSError as error:
@@ -161,10 +160,7 @@ class FileTree:
 
     @contextmanager
     def open_directory(self, folders: Sequence[str], *, create: bool = False) -> Iterator[int]:
-        """Open a directory and yield its file descriptor. An empty path opens the root.
-
-        Raises StoreMisconfigured if the root does not exist, and OSError for other failures.
-        """
+        """Yield a directory's file descriptor. Raises StoreMisconfigured if the root does not exist."""
         folder = self._open_root()
         try:
             for segment in folders:
@@ -176,9 +172,8 @@ class FileTree:
             os.close(folder)
 
     def create_with_parents(self, path: Sequence[str], action: Callable[[int, str], T]) -> T:
-        """Create the parent directories of `path`, and return `action(parent_descriptor, name)`.
-
-        The operation is retried if another process removes a parent directory concurrently.
+        """Create the parents of `path` and call `action(parent_descriptor, name)`, retrying if another process removes
+        them.
         """
         for _ in range(_MAX_CREATE_ATTEMPTS):
             with contextlib.suppress(FileNotFoundError), self.open_directory(path[:-1], create=True) as folder:
@@ -186,10 +181,7 @@ class FileTree:
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT))
 
     def remove(self, path: Sequence[str]) -> None:
-        """Durably delete a file, then remove any empty parent directories.
-
-        Raises FileNotFoundError if it is missing.
-        """
+        """Durably delete a file, then remove any empty parent directories."""
         with self.open_directory(path[:-1]) as folder:
             os.unlink(path[-1], dir_fd=folder)
             sync_folder(folder)
@@ -201,7 +193,6 @@ class FileTree:
                 return
 
     def walk(self, prefix: str, on_omitted: OnOmitted | None = None) -> Iterator[StoreEntry]:
-        """Yield the files whose keys start with `prefix`, sorted by key."""
         parent_prefix = prefix[: prefix.rfind("/") + 1]
         try:
             with self.open_directory(parent_prefix.split("/")[:-1]) as folder:
@@ -254,7 +245,6 @@ class FileTree:
             ) from error
 
     def _raise_unless_missing(self, error: OSError, folder: str) -> None:
-        """Raise a StoreError unless the directory is missing, which only means that it has no objects."""
         if not isinstance(error, FileNotFoundError | NotADirectoryError):
             raise self.to_store_error(error, folder) from error  # report the failing directory, not the listed prefix
 
@@ -312,8 +302,6 @@ def _open_subdirectory(folder: int, segment: str, *, create: bool) -> int:
 
 
 class DirectoryObjectStore(FileTree):
-    """An object store that saves each object as a file, using the key as its relative path."""
-
     signatures: Signatures = NO_SIGNATURES
 
     def __init__(
@@ -350,7 +338,6 @@ class DirectoryObjectStore(FileTree):
             raise
 
     def check_writable(self, key: str) -> None:
-        """Write a temporary file where uploads are staged, and a hidden file in the directory of `key`."""
         upload = self.begin_upload(key)
         try:
             upload.write(b"etcd-dr write check\n")
@@ -440,7 +427,6 @@ class DirectoryObjectStore(FileTree):
 
     @contextmanager
     def _open_object(self, key: str) -> Iterator[tuple[int, StoreEntry]]:
-        """Yield an object's file descriptor and metadata. Raises ObjectMissing unless it is a regular file."""
         *parents, name = validate_key(key, store=self.url()).split("/")
         try:
             with self.open_directory(parents) as folder:
@@ -465,7 +451,6 @@ class DirectoryObjectStore(FileTree):
         )
 
     def _read_chunks(self, descriptor: int, entry: StoreEntry) -> Iterator[bytes]:
-        """Yield exactly `entry.size_bytes` bytes. Raises StoreError if the file is truncated during the read."""
         remaining = entry.size_bytes
         while remaining:
             with self.translate_errors(entry.key):
@@ -480,7 +465,6 @@ class DirectoryObjectStore(FileTree):
             yield chunk
 
     def _probe(self) -> StoreGuarantees:
-        """Test whether the file system supports hard links by linking a temporary file."""
         key = f"{self._prefix}/probe".lstrip("/")
         upload = DirectoryUpload(self, key, token=self._new_token(), has_links=True)
         *parents, first = upload.staging_path
@@ -536,7 +520,6 @@ class DirectoryUpload:
         return self.publish(replace=False)
 
     def publish(self, *, replace: bool) -> StoreEntry:
-        """Sync the file and move it into place. Raises ObjectExists if the key is in use and `replace` is False."""
         self._raise_if_closed()
         with self._tree.translate_errors(self._key):
             os.fsync(self._descriptor)
@@ -609,7 +592,6 @@ def _staging_path(key: str, token: str) -> tuple[str, ...]:
 
 
 def _parse_staging_path(path: str) -> UnfinishedUpload | None:
-    """Parse the path of a staged upload, or return None if the path has a different format."""
     match = _STAGING_PATH.fullmatch(path)
     if match is None or not is_valid_key(match["key"]):
         return None

@@ -85,7 +85,6 @@ _TLS_MESSAGES = {
     "authority": ("the node's certificate is not signed by the CA in the talosconfig", _WRONG_CLUSTER_HINT),
     "handshake": ("TLS handshake failed", _WRONG_CLUSTER_HINT),
 }
-"""The message and hint for each result of `classify_tls_error`. Unlisted results use the `authority` entry."""
 T = TypeVar("T")
 _BYTES_TAG = 0x12  # field 2, length-delimited
 _DIAGNOSIS_SECONDS = 3.0
@@ -96,14 +95,12 @@ CALL_ERRORS = (GRPCError, LoopClosed, OSError, StreamTerminatedError, ProtocolEr
 
 
 def error_detail(error: GRPCError) -> str:
-    """Return the node's error message as one truncated line, which may be empty."""
     return collapse_whitespace(error.message or "")[:_MAX_DETAIL_LENGTH]
 
 
 def translate_error(
     error: BaseException, *, call: str, address: str, seconds: float, roles: Sequence[str], is_sensitive: bool = False
 ) -> EtcdError:
-    """Convert a timeout, a gRPC error or a connection failure to an EtcdError."""
     if isinstance(error, TimeoutError) or (isinstance(error, GRPCError) and error.status is Status.DEADLINE_EXCEEDED):
         if call.startswith("Etcd"):
             advice = "Talos does not respond to this request while etcd is down. Check the state of etcd:"
@@ -197,19 +194,15 @@ class ForwardedError(Exception):
 
 
 class RawChunkCodec(ProtoCodec):
-    """A protobuf codec that also supports the `RawChunk` response type."""
-
     def decode(self, data: bytes, message_type: Any) -> Any:
         return decode_chunk(data) if message_type is RawChunk else super().decode(data, message_type)
 
 
 def decode_chunk(data: bytes) -> bytes:
-    """Return the payload of a serialized `common.Data` message.
+    """Return the payload of a serialized `common.Data` message. Raises ForwardedError or DecodeError.
 
-    Talos sends a snapshot in 1 KiB messages (pkg/chunker), so the cost per message limits throughput. A message that
-    contains only a payload is therefore decoded without protobuf.
-
-    Raises ForwardedError if the message reports an error, and DecodeError if it is malformed.
+    Plain payloads bypass protobuf, because Talos sends 1 KiB messages (pkg/chunker) and the cost per message limits
+    throughput.
     """
     size = len(data)
     if size > 2 and data[0] == _BYTES_TAG:
@@ -231,11 +224,7 @@ class NodeConnection:
     def __init__(
         self, address: NodeAddress, context: TalosContext, *, clock: Clock, alternatives: Sequence[NodeAddress] = ()
     ) -> None:
-        """Set up the connection without contacting the node.
-
-        `alternatives` are other routes to the same node. The first address to accept a connection is used. Raises
-        ConfigError if the talosconfig is invalid.
-        """
+        """Set up the connection without contacting the node. `alternatives` are other routes to the same node."""
         self.address = address
         self._alternatives = tuple(alternatives)
         self.clock = clock
@@ -248,7 +237,6 @@ class NodeConnection:
 
     @property
     def metadata(self) -> dict[str, str]:
-        """The gRPC metadata for every call. It is empty unless calls are forwarded to another node."""
         return {"node": self.address.forward_to} if self.address.forward_to else {}
 
     async def channel(self) -> Channel:
@@ -263,7 +251,6 @@ class NodeConnection:
     def invoke(
         self, call: str, send: Callable[[Channel], Awaitable[T]], *, seconds: float, is_sensitive: bool = False
     ) -> T:
-        """Run `send` on the channel and wait for its result. Raises an EtcdError that mentions `call` on failure."""
 
         async def run_call() -> T:
             return await send(await self.channel())
@@ -312,7 +299,6 @@ class NodeConnection:
         )
 
     def close(self) -> None:
-        """Close the connection and cancel all pending calls. This method is idempotent."""
         self._is_closing = True
         if self._channel is not None and not self.loop.is_stopped:
             with contextlib.suppress(LoopClosed, TimeoutError):

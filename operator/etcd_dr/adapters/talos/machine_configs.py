@@ -59,7 +59,6 @@ class MachineConfigs:
 
 
 def _companion_host(address: str) -> str:
-    """Return the host of an address for use in a companion file name. IPv6 colons become hyphens."""
     host = address.rpartition(":")[0] if address.count(":") == 1 or address.startswith("[") else address
     return re.sub(r"[^A-Za-z0-9._-]", "-", host.strip("[]"))
 

@@ -65,11 +65,7 @@ class TalosMemberFiles:
         return offsets
 
     def _read_chunks(self, name: str) -> Generator[bytes]:
-        """Yield the chunks of a file, then raise EtcdError if the download was truncated.
-
-        Talos reports a failed read as a normal end of file (see `TalosNode`), so the size is checked against the
-        directory listing.
-        """
+        """Yield a file's chunks and check its size, because Talos reports a failed read as a normal end of file."""
         directory = "wal" if name.endswith(".wal") else "snap"
         received_bytes = 0
         path = f"{_MEMBER_DIRECTORY}/{directory}/{name}"

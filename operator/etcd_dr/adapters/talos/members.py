@@ -67,10 +67,7 @@ class _SharedConnection:
 
 
 class TalosNodes:
-    """A `TalosFleet` implementation that connects to nodes with a talosconfig.
-
-    If `share_connections` is set, opening a node that is already open reuses its connection.
-    """
+    """A `TalosFleet` that connects to nodes with a talosconfig."""
 
     def __init__(
         self,
@@ -88,11 +85,9 @@ class TalosNodes:
         self._lock = threading.Lock()
 
     def cluster_id(self) -> int:
-        """Return a substitute for etcd's cluster ID. Raises ConfigError if the talosconfig is invalid."""
         return authority_id(self.context())
 
     def raise_if_not_admin(self) -> None:
-        """Raise AccessDenied unless the talosconfig has the os:admin role, or ConfigError if it is invalid."""
         context = self.context()
         if TalosRole.ADMIN not in parse_client_identity(context).roles:
             raise AccessDenied(
@@ -139,7 +134,6 @@ class TalosNodes:
         return NodeConnection(first, context, clock=self._clock, alternatives=others)
 
     def _release(self, shared: _SharedConnection, user: object) -> None:
-        """Release a shared connection, and close it if this was its last user. This method is idempotent."""
         with self._lock:
             is_last = shared.users == {user}
             shared.users.discard(user)
@@ -147,20 +141,15 @@ class TalosNodes:
             shared.connection.close()
 
     def normalize_address(self, text: str) -> str:
-        """Return the canonical form of a node address. Raises ConfigError if it is invalid."""
         address = parse_address(text)
         return address.host if self._section.forward else str(address)
 
     def context(self) -> TalosContext:
-        """Read the talosconfig context from disk. Raises ConfigError if it is missing or invalid."""
         path = find_talosconfig(self._environment, explicit_path=self._section.config_file)
         return read_talosconfig(path, context=self._section.context)
 
     def _discover_nodes(self, context: TalosContext) -> tuple[str, ...]:
-        """Return the hosts of the members' client URLs, or an empty tuple if no endpoint responds.
-
-        The endpoints are queried in parallel, because each request hangs until its timeout if etcd is down.
-        """
+        """Query the endpoints for member hosts in parallel, because each request hangs if etcd is down."""
         deadline = min(self._section.request_timeout.total_seconds(), _DISCOVERY_SECONDS)
 
         def query_hosts(endpoint: str) -> tuple[str, ...]:
@@ -318,22 +307,18 @@ class TalosMember:
 
 
 def _is_call_unavailable(error: EtcdError) -> bool:
-    """Return whether a call failed because of a missing role or an old Talos version, not a faulty member."""
     return error.context.get("reason") in ("role", "unimplemented")
 
 
 @dataclass(frozen=True, slots=True)
 class TalosMemberProbe:
-    """A `MemberProbe` that is limited to the information that Talos publishes.
-
-    etcd's HTTP endpoints require etcd client certificates, so only the quota, the arguments and the Talos client
-    certificate are available.
+    """A `MemberProbe` limited to what Talos publishes, because etcd's HTTP endpoints require etcd client
+    certificates.
     """
 
     fleet: TalosNodes
 
     def probe_http(self, url: str, *, deadline: float) -> HttpProbe:
-        """Return etcd's quota and command-line arguments, or an empty result if Talos does not provide them."""
         try:
             with closing(self.fleet.open(url)) as node:
                 resource = node.resource(ETCD_SPEC, "etcd", deadline=deadline)

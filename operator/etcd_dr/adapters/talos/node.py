@@ -38,9 +38,7 @@ from etcd_dr.errors import AccessDenied, EtcdError
 from etcd_dr.hints import ShellCommand, hint
 
 NONCE_KEY = "etcd-dr-call"
-"""The gRPC metadata key for the nonce that identifies a call in the node's logs."""
 CLOCK_LOG_SERVICES = ("machined", "apid")
-"""The services whose logs are searched for the nonce, in order."""
 CLOCK_LOG_LINES = 300
 """The number of log lines to search. Each call logs three lines, and `doctor` makes dozens of calls at once."""
 
@@ -53,9 +51,9 @@ _EMPTY_REQUEST = common_pb2.Nothing()
 
 
 def parse_clock_reading(log: str, nonce: str, *, sent_at: float, received_at: float) -> ClockReading | None:
-    """Return a clock reading from the log line that contains `nonce`, or None if no such line has a timestamp.
+    """Read the clock from the log line that contains `nonce`.
 
-    `sent_at` and `received_at` are Unix times from the local clock. Talos always logs in UTC.
+    Talos logs in UTC, and the arguments are local Unix times.
     """
     for line in reversed(log.splitlines()):
         prefix, marker, _ = line.partition(f"{NONCE_KEY}={nonce}")
@@ -76,9 +74,9 @@ def parse_clock_reading(log: str, nonce: str, *, sent_at: float, received_at: fl
 
 
 class GrpclibTalosNode:
-    """A `TalosActor` implementation that uses one gRPC connection.
+    """A `TalosAdmin` that uses one gRPC connection.
 
-    `close` closes the connection. For a shared connection, pass `release`, which is called instead.
+    If `release` is given, `close` calls it instead of closing the connection.
     """
 
     def __init__(self, connection: NodeConnection, *, release: Callable[[], None] | None = None) -> None:
@@ -299,7 +297,6 @@ class GrpclibTalosNode:
         is_sensitive: bool = False,
         extra_metadata: dict[str, str] | None = None,
     ) -> Any:
-        """Call a gRPC method and return its response. `call` overrides the method name in errors."""
 
         async def send(channel: Channel) -> Any:
             # The metadata depends on the address, which is not selected until the channel exists.
@@ -313,7 +310,6 @@ class GrpclibTalosNode:
         return self._call(state_grpc.StateStub, method, request, deadline, call=call, is_sensitive=kind.is_sensitive)
 
     def _call_machine(self, call: str, request: Any, deadline: float) -> Any:
-        """Call a MachineService method, and return this node's message from the response."""
         return self._unwrap_response(call, self._call(machine_grpc.MachineServiceStub, call, request, deadline))
 
     def _unwrap_response(self, call: str, response: Any) -> Any:
@@ -348,10 +344,10 @@ class GrpclibTalosNode:
 
 
 def extract_kubeconfig(compressed: bytes) -> bytes:
-    """Extract the kubeconfig from a gzipped tar archive. Raises ValueError if the archive is invalid.
+    """Extract the kubeconfig without reading past it, because Talos omits the tar padding (v1alpha1_server.go,
+    Kubeconfig).
 
-    Talos omits the tar padding and end-of-archive blocks (v1alpha1_server.go, Kubeconfig), so this function does not
-    read past the file's content.
+    Raises ValueError if the archive is invalid.
     """
     decompressor = zlib.decompressobj(wbits=zlib.MAX_WBITS | 16)
     has_entries = False
@@ -381,7 +377,6 @@ def _is_unknown_type(error: EtcdError) -> bool:
 
 
 def _to_datetime(timestamp: common_pb2.Timestamp) -> datetime | None:
-    """Convert a protobuf timestamp to a UTC datetime, or return None if it is unset or out of range."""
     if not timestamp.seconds:
         return None
     try:
@@ -403,10 +398,7 @@ def _to_service_report(row: machine_pb2.ServiceInfo) -> ServiceReport:
 
 
 def _shorten(text: str) -> str:
-    """Shorten a message to one line by removing its middle.
-
-    Talos lists the errors of all attempts, so the end of the message contains the final outcome.
-    """
+    """Remove the middle of a long message, because Talos lists the final outcome last."""
     text = collapse_whitespace(text)
     half = _MAX_MESSAGE_LENGTH // 2
     return text if len(text) <= _MAX_MESSAGE_LENGTH else f"{text[:half]}…{text[-half:]}"
@@ -422,7 +414,6 @@ def _to_file_entry(row: machine_pb2.FileInfo) -> FileEntry:
 
 
 def _to_resource(kind: ResourceKind, row: state_pb2.Resource) -> TalosResource:
-    """Convert a COSI resource to a `TalosResource`. A spec that is not valid YAML is kept as a string."""
     try:
         spec: Any = yaml.safe_load(row.spec.yaml_spec) if row.spec.yaml_spec else None
     except (yaml.YAMLError, RecursionError):
@@ -431,7 +422,6 @@ def _to_resource(kind: ResourceKind, row: state_pb2.Resource) -> TalosResource:
 
 
 def _first_field(body: bytes) -> bytes:
-    """Return field 1 of a protobuf message if it comes first and is length-delimited, or else empty bytes."""
     if len(body) < 2 or body[0] != 0x0A:
         return b""
     size = 0

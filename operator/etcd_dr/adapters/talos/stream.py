@@ -55,13 +55,10 @@ class BrokenFraming(ProtocolError):
 
 
 class GrpcMessageSplitter:
-    """Splits a byte stream into length-prefixed gRPC messages."""
-
     def __init__(self) -> None:
         self._remainder = b""
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Consume `data` and return the messages that are now complete. Raises BrokenFraming on an invalid header."""
         buffer = self._remainder + data if self._remainder else data
         messages = []
         offset = 0
@@ -79,7 +76,6 @@ class GrpcMessageSplitter:
         return messages
 
     def finish(self) -> None:
-        """Raise BrokenFraming if an incomplete message remains."""
         if self._remainder:
             raise BrokenFraming("the stream ended in the middle of a message")
 
@@ -96,7 +92,6 @@ class BulkSource:
     guard: AbstractContextManager[Any]
 
     async def take(self) -> bytes | None:
-        """Wait for data and return all buffered bytes, or None at the end of the stream."""
         with self.guard:
             first = await self.queue.get()
         if not first.ack_size:
@@ -321,7 +316,6 @@ class TalosStream:
 
 
 async def _read_messages(stream: Stream[Any, Any], *, in_bulk: bool) -> AsyncIterator[list[bytes]]:
-    """Yield lists of message payloads, reading in bulk if that is enabled and grpclib allows it."""
     await stream.recv_initial_metadata()
     source = bulk_source(stream) if in_bulk else None
     if source is None:
@@ -340,8 +334,6 @@ class _Stalled(Exception):
 
 
 class _StallWatchdog:
-    """Cancels an asyncio task if there has been no activity for `seconds`."""
-
     def __init__(self, seconds: float, task: asyncio.Task[Any] | None) -> None:
         self.has_activity = False
         self.is_paused = False
@@ -370,8 +362,6 @@ class _StallWatchdog:
 
 
 class _BatchQueue:
-    """A bounded queue that passes batches from the event loop thread to the consumer thread."""
-
     def __init__(self) -> None:
         self.failure: BaseException | None = None
         self._batches: deque[tuple[list[bytes], int]] = deque()
@@ -400,7 +390,6 @@ class _BatchQueue:
                 self._changed.notify()
 
     def take(self) -> list[bytes] | None:
-        """Wait for the next batch and return it, or return None at the end of the stream."""
         with self._changed:
             self._changed.wait_for(lambda: self._batches or self._is_finished)
             if not self._batches:

@@ -55,10 +55,6 @@ class TalosContext:
 def find_talosconfig(
     environment: Mapping[str, str], *, explicit_path: Path | None = None, home: Path | None = None
 ) -> Path:
-    """Return the path of the talosconfig, searching talosctl's default locations unless `explicit_path` is set.
-
-    Raises ConfigError if no file exists.
-    """
     candidates = [explicit_path] if explicit_path is not None else _default_paths(environment, home)
     path = next((candidate for candidate in candidates if candidate.is_file()), None)
     if path is None:
@@ -85,7 +81,6 @@ def _default_paths(environment: Mapping[str, str], home: Path | None) -> list[Pa
 
 
 def read_talosconfig(path: Path, *, context: str | None = None) -> TalosContext:
-    """Read the given or current context from a talosconfig. Raises ConfigError if it is unreadable or invalid."""
     next_step = "Make the file readable by the user that runs etcd-dr."
     body = read_user_file(
         path, "the talosconfig", error_type=ConfigError, limit_bytes=_MAX_BYTES + 1, next_step=next_step
@@ -94,10 +89,7 @@ def read_talosconfig(path: Path, *, context: str | None = None) -> TalosContext:
 
 
 def parse_talosconfig(text: str, *, origin: str, context: str | None = None) -> TalosContext:
-    """Parse the given or current context of a talosconfig.
-
-    Raises ConfigError if it is invalid. The error never includes key material.
-    """
+    """Parse the given or current context. Errors never include key material."""
     try:
         document = yaml.safe_load(text)
     except (yaml.YAMLError, RecursionError) as error:
@@ -224,14 +216,11 @@ def parse_address(text: str) -> NodeAddress:
 
 @dataclass(frozen=True, slots=True)
 class TalosIdentity:
-    """The client certificate and the Talos roles that it grants."""
-
     roles: tuple[str, ...]
     certificate: Certificate
 
 
 def parse_client_identity(context: TalosContext) -> TalosIdentity:
-    """Parse the client certificate, reporting its roles as the subject. Raises ConfigError if it is invalid."""
     try:
         certificate = x509.load_pem_x509_certificate(context.cert_pem.encode())
         details = describe_certificate(certificate, CertificateRole.CLIENT, context.origin)

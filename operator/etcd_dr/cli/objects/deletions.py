@@ -43,7 +43,6 @@ _INCOMPATIBLE_WITH_SINCE = {
 
 
 def preview_hint(invocation: Invocation, commands: Sequence[str]) -> HintBlock:
-    """Return a hint that lists the commands to preview a restore. The hint is empty if there are no commands."""
     text = hint("To preview the restore, run:", *map(ShellCommand, commands)) if commands else ""
     return hint_block(invocation.hints.complete(text), label="")
 
@@ -56,10 +55,6 @@ def list_logged_deletions(
     *,
     now: datetime,
 ) -> None:
-    """List the deletions in the change log since the `--since` time, newest first.
-
-    Raises SnapshotNotFound if there is no change log, or UsageError if the options are invalid.
-    """
     since = options.since or ""
     prefix = options.storage.etcd_prefix
     incompatible = {"--from": options.origin.from_, "--at": options.origin.at, "--selector": selection.labels}
@@ -131,7 +126,6 @@ def list_logged_deletions(
 def _coverage_notes(
     logged: LoggedObjects, since: datetime, gaps: Sequence[UnrecordedInterval], *, now: datetime
 ) -> Iterator[str]:
-    """Yield notes that describe the searched time range and any gaps in the change log."""
     log_start = min(span.since for span in logged.log.spans)
     log_end = max(span.until for span in logged.log.spans)
     if since > log_end:
@@ -192,7 +186,6 @@ class _DeletionRow:
 
     @property
     def since(self) -> datetime | None:
-        """The earliest time at which the deletion could have happened, if known."""
         return self.deleted_at or (self.deleted_between[0] if self.deleted_between else None)
 
     @property
@@ -213,8 +206,6 @@ class _DeletionRow:
 
 @dataclass(slots=True)
 class _DeletionBurst:
-    """A series of closely spaced deletions in one namespace."""
-
     namespace: str
     earliest: _DeletionRow
 

@@ -1,8 +1,7 @@
-"""Option handling shared by the `objects` commands: object selection, data sources and API server credentials.
+"""Option handling shared by the `objects` commands.
 
 Without `--from` or `--at`, the commands read the newest verified snapshot, or take a new snapshot if no store is
-configured. If there is a change log, `--at` accepts any point in time, and older deletions can be found too. The search
-order is defined in workflows/objects/sources.py.
+configured. The search order is defined in workflows/objects/sources.py.
 """
 
 from __future__ import annotations
@@ -140,7 +139,6 @@ class SourceResolver:
         return "".join(f" -n {shlex.quote(namespace)}" for namespace in namespaces) + prefix_flag + source_flags
 
     def search_sources(self) -> ObjectSources:
-        """Return the callbacks that workflows use to search these sources."""
         return ObjectSources(
             self.open_database, self._history_windows, self._has_sources, self._logged_versions, self._deletions
         )
@@ -151,10 +149,6 @@ class SourceResolver:
 
     @contextmanager
     def open_database(self) -> Iterator[OpenDatabase]:
-        """Open the specified database, or the newest one by default.
-
-        Raises UsageError if both `--from` and `--at` are specified.
-        """
         invocation = self._invocation
         source = self._from
         if source is not None and self._at is not None:
@@ -197,7 +191,6 @@ class SourceResolver:
 
     @contextmanager
     def open_log(self, *, query_members: bool = True) -> Iterator[LoggedObjects]:
-        """Open the cluster's change log, which may be empty."""
         from etcd_dr.workflows.objects.logged import LoggedObjects  # Loads numpy.
 
         configure_allocator()  # Worker threads may read a week of changes in chunks of several megabytes.
@@ -224,10 +217,9 @@ class SourceResolver:
                 yield from logged.deletions(self._deleted)
 
     def _history_windows(self, limit: int) -> Iterator[HistoryWindow]:
-        """Yield the key history of each source in search order.
+        """Yield the key history of each source, including up to `limit` snapshots.
 
-        Unless the user specified a source, the order is the live members, the change log, and then up to `limit` stored
-        snapshots. Unreadable sources are reported and skipped.
+        Report and skip unreadable sources.
         """
         if self.is_explicit:
             with self.open_database() as database:
@@ -258,10 +250,6 @@ class SourceResolver:
 
 
 def parse_selection(options: ObjectSelectionOptions) -> ObjectSelector:
-    """Parse the options that select objects. As in kubectl, `--all-namespaces` overrides `--namespace`.
-
-    Raises UsageError if an object name or a label selector is invalid.
-    """
     try:
         names = parse_names(_qualify_names(options.names))
     except ValueError as error:
@@ -298,10 +286,7 @@ def _qualify_names(words: Sequence[str]) -> Sequence[str]:
 
 
 def parse_name(words: Sequence[str], namespaces: list[str]) -> tuple[str, ObjectSelector]:
-    """Parse the name of a single object, and return it as `KIND/NAME` together with the matching selection.
-
-    Raises UsageError if more than one object is specified.
-    """
+    """Return `KIND/NAME` and its selector. Raises UsageError if several objects are specified."""
     pairs = _qualify_names(words)
     if len(pairs) > 1:
         raise UsageError(
@@ -354,7 +339,6 @@ def open_server(
 
 
 def _kubeconfig(invocation: Invocation, credentials: ApiCredentialOptions) -> Path:
-    """Return the path of the user's kubeconfig, falling back to admin.conf on a control-plane node."""
     if specified := credentials.kubeconfig or invocation.environment.get("KUBECONFIG"):
         return Path(specified)
     default = home_directory(next_step="Specify a kubeconfig file with --kubeconfig FILE.") / ".kube" / "config"
@@ -363,7 +347,6 @@ def _kubeconfig(invocation: Invocation, credentials: ApiCredentialOptions) -> Pa
 
 
 def _encryption_config(invocation: Invocation, storage: KubernetesStorageOptions) -> Path | None:
-    """Return the path of the EncryptionConfiguration, which defaults to the file used by the local kube-apiserver."""
     if storage.encryption_config is not None:
         return storage.encryption_config
     if not invocation.may_be_on_node:

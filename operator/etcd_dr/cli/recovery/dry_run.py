@@ -56,7 +56,6 @@ def check_restore(invocation: Invocation, options: RestoreCommand, choice: Recov
 
 
 def _format_check(check: KitCheck, invocation: Invocation) -> KitCheck:
-    """Shorten the check's detail to one line, and move any advice into `next_step`."""
     next_step = hint(problem_advice(check.detail), check.next_step)
     return replace(check, detail=problem_summary(check.detail), next_step=invocation.hints.complete(next_step))
 

@@ -97,7 +97,6 @@ def offer_to_block_scheduling(session: RecoverySession, prompter: Prompter) -> b
 
 
 def unblock_and_report(session: RecoverySession, screen: Screen) -> None:
-    """Undo `offer_to_block_scheduling` and print any warnings."""
     for warning in unblock_scheduling(_require_statefulset(session)):
         draw(screen, hint_block(session.complete_commands(warning), label="warning: "))
 
@@ -122,7 +121,6 @@ def _statefulset_label(session: RecoverySession) -> str:
 
 
 def _find_unfinished_recovery(session: RecoverySession) -> str | None:
-    """Return the ID of an unfinished recovery recorded in the store or on this machine, or None if there is none."""
     if (lock := session.find_lock()) is not None:
         return lock.recovery_id
     journal = session.journal()

@@ -16,7 +16,6 @@ def copy_document(copy: LocalCopy) -> UnencryptedCopyDocument:
 
 
 def copies_page(copies: Sequence[LocalCopy]) -> Page:
-    """Yield each copy with its size, and the commands that delete the copies."""
     if not copies:
         return
     total = format_size(sum(copy.size_bytes for copy in copies))

@@ -64,7 +64,6 @@ def _newest_manifest(archive: Archive) -> Manifest | None:
 
 
 def _raise_if_not_over_ssh(manifest: Manifest) -> None:
-    """Raise NothingPossible if the snapshot is from a platform that cannot be restored over SSH."""
     platform = manifest.source.platform.lower()
     if "talos" in (platform, manifest.source.kind):
         raise NothingPossible(

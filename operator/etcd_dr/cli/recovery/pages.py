@@ -1,8 +1,7 @@
 """Terminal output for assessments, recovery methods and plans.
 
-The quorum status and the recommended action come first. Methods are numbered from least to most destructive, and
-unavailable methods get one line each. To avoid repetition, callers pass the sentences that are already on the page as
-`already_shown`. Verbose output adds the evidence for each member and the details of each method.
+Methods are numbered from least to most destructive. To avoid repetition, callers pass the sentences that are already on
+the page as `already_shown`.
 """
 
 from __future__ import annotations
@@ -75,7 +74,6 @@ NO_EXTRA_FLAGS = HintCompleter()
 
 
 def complete_hints(part: PageElement, complete: Callable[[str], str]) -> PageElement:
-    """Return a page with `complete` applied to each of its hints, so that their commands can be pasted."""
     if isinstance(part, HintBlock):
         return replace(part, text=complete(part.text))
     if part is None or isinstance(part, str | int | tuple | Table):
@@ -84,7 +82,6 @@ def complete_hints(part: PageElement, complete: Callable[[str], str]) -> PageEle
 
 
 def unfinished_recovery_hint(recovery_id: str) -> str:
-    """Return a hint with the commands to inspect, resume or abort an unfinished recovery."""
     return hint(
         "Check its progress:",
         ShellCommand(f"etcd-dr recover status {recovery_id}"),
@@ -96,7 +93,6 @@ def unfinished_recovery_hint(recovery_id: str) -> str:
 
 
 def as_sentence(text: str) -> str:
-    """Capitalize the text and make sure that it ends with a period."""
     return f"{text[:1].upper()}{text[1:].removesuffix('.')}."
 
 
@@ -179,7 +175,6 @@ def assessment_page(
     verbose: bool = False,
     paste: HintCompleter | None = None,
 ) -> Page:
-    """Yield the quorum status, the rendered recovery `methods` and the state of each member."""
     yield quorum_lines(assessment, lock, paste=paste)
     if methods:
         yield ["", *methods]
@@ -193,7 +188,6 @@ def assessment_sentences(assessment: Assessment) -> frozenset[str]:
 
 
 def members_page(assessment: Assessment, *, verbose: bool = True) -> Page:
-    """Yield the member table and a list of problems. Verbose output includes all evidence and cluster details."""
     yield _member_table(assessment.members, is_missing_data=assessment.regression is not None)
     if verbose:
         for member in assessment.members:
@@ -224,7 +218,6 @@ def members_page(assessment: Assessment, *, verbose: bool = True) -> Page:
 
 
 def _member_problems(members: Iterable[MemberAssessment]) -> Iterator[str]:
-    """Yield the problem of each unhealthy member, merging messages that differ only in the hostname."""
     problems: dict[str, list[tuple[str, str]]] = {}
     for member in members:
         if member.evidence and (member.cause or not member.verdict.is_reachable):
@@ -302,7 +295,6 @@ def candidate_page(
 
 
 def _method_names(candidates: Sequence[Candidate]) -> str:
-    """Return a comma-separated list of the distinct recovery methods, each with its targets."""
     names = []
     for method in dict.fromkeys(candidate.way for candidate in candidates):
         targets = ", ".join(
@@ -326,7 +318,6 @@ def candidate_block(
     already_shown: Collection[str] = (),
     verbose: bool = True,
 ) -> list[HintBlock]:
-    """Render a recovery method with its data loss, its warnings and the command to plan it."""
     mark = "  (recommended)" if candidate.is_recommended and number is not None else ""
     reasons = [problem_summary(reason) if reason in already_shown else reason for reason in candidate.because]
     blocks = [
@@ -370,7 +361,6 @@ def merge_similar(sentences: Iterable[str], *, placeholder: str = "") -> Iterato
 
 
 def describe_loss(loss: Loss) -> str:
-    """Return a one-line description of the data loss, adding any known totals that its text does not mention."""
     numbers = [format_duration_estimate(loss.seconds)] if loss.seconds else []
     numbers += [format_count(loss.revisions, "revision")] if loss.revisions else []
     numbers += [format_count(loss.keys, "key")] if loss.keys else []
@@ -379,7 +369,6 @@ def describe_loss(loss: Loss) -> str:
 
 
 def method_title(candidate: Candidate) -> str:
-    """Return the display title of a recovery method, including its target."""
     if candidate.moment is not None:
         return f"restore the cluster to {format_timestamp(candidate.moment.at)}"
     if candidate.way in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE) and candidate.target:
@@ -394,13 +383,11 @@ def loss_style(loss: Loss) -> str:
 
 
 def plan_summary_lines(plan: Plan) -> list[PageElement]:
-    """Return the lines that summarize a plan's recovery method and data loss."""
     loss = plan.chosen.loss
     return [(method_title(plan.chosen), "strong"), (f"data loss: {describe_loss(loss)}", loss_style(loss))]
 
 
 def plan_page(plan: Plan, *, already_shown: Collection[str] = (), verbose: bool = False) -> Page:
-    """Yield a plan's effects, warnings and manual steps. Verbose output also describes every automated step."""
     chosen = plan.chosen
     discarded = plan.chosen.given_up
     yield warning_blocks(chosen.warnings)
@@ -476,7 +463,6 @@ def _step_rows(steps: Sequence[Step]) -> Iterator[HintBlock]:
 
 
 def step_label(step: Step) -> str:
-    """Return the step's title, adding its node unless the title already mentions it."""
     return f"{step.title} ({step.node})" if step.node and step.node not in step.title else step.title
 
 

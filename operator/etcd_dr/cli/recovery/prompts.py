@@ -42,7 +42,6 @@ class Prompter:
         self._cancellation = cancellation
 
     def raise_if_cancelled(self) -> None:
-        """Raise Cancelled if a termination signal has been received."""
         if self._cancellation.is_cancelled:
             raise self._cancellation_error()
 
@@ -76,7 +75,6 @@ class Prompter:
                 draw(self.screen, hint_block(hint(f"{escape_unprintable(str(error))}.", error.next_step), label=""))
 
     def confirm_by_typing(self, question: str, expected: str) -> None:
-        """Prompt until the user types exactly `expected`. Raises Cancelled if the user quits."""
         while (response := self._read_line(f"{question}: ")) != expected:
             if response.lower() in STOP_WORDS:
                 raise self._cancellation_error()
@@ -85,7 +83,6 @@ class Prompter:
             )
 
     def confirm_manual_step(self, step: ManualStep) -> bool:
-        """Show the instructions for a manual step, and return whether the user confirms that it is complete."""
         draw(self.screen, "", (f"Manual step required{f' on {step.node}' if step.node else ''}:", "strong"))
         draw(self.screen, instruction_part(step.instruction))
         try:

@@ -1,8 +1,4 @@
-"""The `etcd-dr restore` command, which restores a snapshot using the same planner and journal as `recover run`.
-
-It prompts only for decisions that require the user: node addresses from the store, members that cannot be inspected,
-alternative methods that lose less data, the chosen method's preconditions, and the final confirmation.
-"""
+"""The `etcd-dr restore` command, which restores a snapshot using the same planner and journal as `recover run`."""
 
 from __future__ import annotations
 
@@ -93,10 +89,6 @@ def restore(invocation: Invocation, options: RestoreCommand) -> int:
 def _plan_restore_interactively(
     session: RecoverySession, prompter: Prompter, choice: RecoveryChoice, *, command: str, verbose: bool
 ) -> tuple[RecoverySession, Plan]:
-    """Guide the user through planning a restore, and return the session and the confirmed plan.
-
-    Raises Cancelled if the user quits, or NothingPossible if the cluster cannot be restored.
-    """
     screen = prompter.screen
     overview = _assess(session, screen, choice)
     prompter.raise_if_cancelled()

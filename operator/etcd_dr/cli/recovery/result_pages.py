@@ -54,7 +54,6 @@ _LIFECYCLE_MESSAGES = {
 
 
 def outcome_page(outcome: RecoveryOutcome, *, report_path: str, paste: HintCompleter = NO_EXTRA_FLAGS) -> Page:
-    """Yield the result of a recovery, including its duration, its data loss and any remaining manual steps."""
     plan = outcome.plan
     report = outcome.report
     is_finished = outcome.state is RecoveryState.FINISHED
@@ -106,7 +105,6 @@ def _outcome_rows(outcome: RecoveryOutcome, *, report_path: str, paste: HintComp
 
 
 def past_recovery_page(outcome: RecoveryOutcome, current: CurrentClusterState | None, *, now: datetime) -> Page:
-    """Yield a summary of a previously finished or aborted recovery, followed by the cluster's current status."""
     plan = outcome.plan
     ended_at = outcome.report.ended_at
     when = f" {format_time_ago(ended_at, now=now)} ({format_timestamp(ended_at)})" if ended_at is not None else ""
@@ -125,7 +123,6 @@ def past_recovery_page(outcome: RecoveryOutcome, current: CurrentClusterState | 
 
 
 def current_status_lines(cluster: str, current: CurrentClusterState | None) -> Page:
-    """Yield the cluster's current quorum status and the suggested next command."""
     if current is None:
         yield f"current status of {cluster}: not checked, because no members or nodes are configured"
         return
@@ -141,7 +138,6 @@ def current_status_lines(cluster: str, current: CurrentClusterState | None) -> P
 
 
 def _describe_kubernetes_check(results: StepFacts) -> Iterator[str]:
-    """Yield the notable results of the Kubernetes check that follows a recovery."""
     if results.get("pod_ran_on"):
         yield f"a test pod ran on {results['pod_ran_on']}"
     if results.get("pod_refused"):
@@ -165,7 +161,6 @@ def _recovery_time(report: RecoveryReport) -> str:
 
 
 def status_table(statuses: Sequence[RecoveryStatus], *, now: datetime) -> Page:
-    """Yield a table of recoveries, followed by the commands to resume or abort the unfinished ones."""
     rows = (
         (
             status.recovery_id,
@@ -204,7 +199,6 @@ def instruction_part(instruction: str) -> PageElement:
 
 
 def status_page(status: RecoveryStatus, *, now: datetime) -> Page:
-    """Yield the status of one recovery, its steps and the suggested next commands."""
     yield key_value_table(_status_rows(status, now))
     rows = (
         (
@@ -272,7 +266,6 @@ class RecoveryProgressPrinter:
         self._lock = Lock()
 
     def show(self, entry: JournalEntry) -> None:
-        """Print a journal entry if it is relevant to the user."""
         with self._lock:
             if entry.kind in _STEP_RESULT_LABELS:
                 self._show_step(entry)

@@ -224,7 +224,6 @@ def execute_plan(
     *,
     confirm_manual_step: Callable[[ManualStep], bool] | None,
 ) -> None:
-    """Run a confirmed plan, show its progress and print the outcome."""
     outcome = run_plan(
         plan,
         session.with_recipients_for(plan).ports(confirm_manual_step=confirm_manual_step),
@@ -245,7 +244,6 @@ def _create_plan_hint(choice: RecoveryChoice) -> str:
 
 
 def _resume_flags(take_over: bool, trust_unsigned: Sequence[str] | None) -> list[str]:
-    """Return the flags to repeat in hints that resume or abort the same recovery."""
     flags = [f"--trust-unsigned {shlex.quote(value)}" for value in trust_unsigned or ()]
     if take_over:
         flags.append("--take-over")

@@ -120,7 +120,6 @@ def _should_discover_nodes(invocation: Invocation, target: Target, search: NodeS
 def _discover_nodes(
     invocation: Invocation, target: Target, archive: Archive | None, context: Context, search: NodeSearch
 ) -> tuple[Target, EtcdDrError | None]:
-    """Discover the nodes, and return the updated target and any error that the discovery mode tolerates."""
     from etcd_dr.cli.recovery.nodes import find_nodes  # Loads cryptography, ssl and yaml.
 
     try:
@@ -158,10 +157,7 @@ def _add_flags_to_hints(state_dir_flags: Sequence[str], resume_flags: Sequence[s
 
 
 def default_state_dir(environment: Mapping[str, str]) -> Path:
-    """Return the default state directory, following the XDG Base Directory Specification.
-
-    Raises ConfigError if neither $XDG_STATE_HOME nor the home directory is available.
-    """
+    """Return the default state directory, following the XDG Base Directory Specification. Raises ConfigError."""
     state_home = environment.get("XDG_STATE_HOME", "")
     if os.path.isabs(state_home):  # noqa: PTH117 - the value is a string
         return Path(state_home) / "etcd-dr"

@@ -1,8 +1,7 @@
-"""The interactive recovery wizard. Its entry point is `run_wizard`.
+"""The interactive recovery wizard.
 
-The wizard shows the assessment, the recovery methods with their data loss, and the plan. The recovery does not start
-until the user types the cluster name and the short plan digest, which ensures that the user has seen the plan.
-Everything that the wizard does is also possible with the non-interactive commands.
+The recovery does not start until the user types the cluster name and the short plan digest, which ensures that the user
+has seen the plan. Everything that the wizard does is also possible with the non-interactive commands.
 """
 
 from __future__ import annotations
@@ -120,7 +119,6 @@ def plan_interactively(
 def _prompt_for_key(
     session: RecoverySession, overview: RecoveryOverview, prompter: Prompter, choice: RecoveryChoice
 ) -> tuple[RecoverySession, RecoveryOverview]:
-    """Prompt for an age identity file until one decrypts the snapshot or the user skips the prompt."""
 
     def parse(response: str) -> Path | None:
         path = Path(response).expanduser()
@@ -153,7 +151,6 @@ def _assess(session: RecoverySession, prompter: Prompter, choice: RecoveryChoice
 
 
 def prompt_for_member_states(overview: RecoveryOverview, prompter: Prompter, choice: RecoveryChoice) -> RecoveryChoice:
-    """Prompt for the state of each member that cannot be inspected, and return the updated choice."""
     statements = dict(choice.statements)
     for member in overview.assessment.members:
         if member.verdict not in _UNINSPECTED_VERDICTS or member.name in statements:
@@ -225,7 +222,6 @@ def _prompt_for_restore_point(
 
 
 def _parse_time_or_revision(response: str) -> Selector | None:
-    """Parse a time or a revision, or return None for empty input. Raises UsageError if the input is invalid."""
     if not response:
         return None
     is_revision = response.isdecimal()
@@ -235,10 +231,9 @@ def _parse_time_or_revision(response: str) -> Selector | None:
 
 
 def _is_preferred(candidate: Candidate, options: PlanOptions) -> bool:
-    """Return whether a candidate should be the default choice.
+    """Return whether a candidate is the default choice.
 
-    The default is the method specified in the options, or else the recommended method. A specified restore point
-    selects the restore even if it still needs confirmation.
+    A specified restore point selects the restore even if it still needs confirmation.
     """
     if options.method is None:
         return candidate.is_recommended
@@ -248,10 +243,7 @@ def _is_preferred(candidate: Candidate, options: PlanOptions) -> bool:
 
 
 def confirm_required_flags(candidate: Candidate, prompter: Prompter, choice: RecoveryChoice) -> RecoveryChoice:
-    """Prompt the user to confirm each flag that a recovery method requires, and return the updated choice.
-
-    Raises Cancelled if the user declines any flag.
-    """
+    """Prompt for each flag that a recovery method requires. Raises Cancelled if the user declines."""
     statements = dict(choice.statements)
     options = replace(choice.options, method=candidate.way)
     if candidate.way is RecoveryMethod.RESTORE and options.selector is None:
@@ -284,7 +276,6 @@ def confirm_required_flags(candidate: Candidate, prompter: Prompter, choice: Rec
 
 
 def confirm_plan(plan: Plan, prompter: Prompter) -> None:
-    """Show a plan and prompt for confirmation. Raises Cancelled if the user quits."""
     screen = prompter.screen
     _print_title(screen, 3, "Plan")
     draw(screen, (method_title(plan.chosen), "strong"), plan_page(plan, already_shown=plan.chosen.reasons), "")
@@ -297,7 +288,6 @@ def confirm_plan(plan: Plan, prompter: Prompter) -> None:
 
 
 def prompt_for_confirmation(plan: Plan, prompter: Prompter) -> None:
-    """Require the user to type the cluster name and the plan digest. Raises Cancelled if the user quits."""
     screen = prompter.screen
     if any(step.kind == "talos-wipe" for step in plan.steps):
         draw(

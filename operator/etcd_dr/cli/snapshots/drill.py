@@ -44,11 +44,9 @@ CHECK_RESULT_CELLS: dict[bool | None, StyledText] = {
     False: ("FAILED", "bad"),
     None: ("skipped", "doubtful"),
 }
-"""The table cell for each result of a check against a temporary etcd member."""
 SLOWER_THAN_OBJECTIVE = 2
 """The exit status of a drill that passed but exceeded the recovery time objective."""
 SnapshotDrill = tuple[Snapshot, Verification]
-"""A snapshot and the result of its drill."""
 
 
 def run_drill(invocation: Invocation, options: DrillRunCommand) -> int:
@@ -124,7 +122,6 @@ def _drill_run_document(outcome: DrillOutcome, differences: Iterable[Environment
 
 
 def difference_lines(differences: Iterable[EnvironmentDifference]) -> Iterator[str]:
-    """Yield a hint for each difference, with the steps to take before and after the recovery."""
     for difference in differences:
         before = f"Before the recovery: {difference.before}" if difference.before else None
         after = f"After the recovery: {difference.after}" if difference.after else None
@@ -132,7 +129,6 @@ def difference_lines(differences: Iterable[EnvironmentDifference]) -> Iterator[s
 
 
 def _phase_rows(record: DrillRecord) -> Iterator[tuple[Cell, ...]]:
-    """Yield each phase's name and duration, and mark the phases that a real recovery does not need."""
     for name, seconds in record.phases.items():
         yield name, f"{seconds:.1f}", "" if name in RECOVERY_PHASES else "drill only"
 
@@ -190,7 +186,6 @@ def list_drills(invocation: Invocation) -> None:
 
 
 def drill_table(drills: Sequence[SnapshotDrill]) -> Table:
-    """Return a table of drills. To save space, details appear only for drills that did not pass."""
     headings = ("DRILLED", "SNAPSHOT", "RESULT", "RTO", "DETAIL")
     column_count = 4 if all(verification.passed for _, verification in drills) else 5
     return table(headings[:column_count], (_drill_row(*drill)[:column_count] for drill in drills))

@@ -122,7 +122,6 @@ def _print_result(
     catalog: Catalog,
     is_piped: bool,
 ) -> None:
-    """Print the fetched files and the commands for a manual restore."""
     snapshot = restore_point.snapshot
     built = fetched.built if fetched is not None else None
     revision = fetched.revision if fetched is not None else snapshot.summary.revision
@@ -175,7 +174,6 @@ def _print_result(
 def fetch_file(
     access: ClusterAccess, snapshot: Snapshot, to: Path, *, overwrite: bool, files: FileSink | None = None
 ) -> FetchedSnapshot:
-    """Download, decrypt and decompress a snapshot to a file."""
     return fetch_snapshot(
         access.archive,
         snapshot.manifest,
@@ -251,11 +249,6 @@ class _RestoreInstructions:
 def _restore_instructions(
     access: ClusterAccess, fetched: _FetchedDatabase, snapshot: Snapshot, catalog: Catalog
 ) -> _RestoreInstructions:
-    """Return restore instructions for the platform's own tool, or for etcd's tool if the platform has no restore
-    command.
-
-    The revision bump is calculated from the catalog, as it is during a recovery.
-    """
     file = quote(str(fetched.path))
     if platform_restore := _platform_restore_command(fetched.path, snapshot, access.target.server):
         command, note = platform_restore
@@ -292,10 +285,7 @@ def _restore_instructions(
 def _platform_restore_command(
     file: Path, snapshot: Snapshot, server: DistributionServer | None
 ) -> tuple[str, str] | None:
-    """Return the restore command and a note for Talos, k0s, k3s or RKE2, or None for other platforms.
-
-    `server` is the distribution's server from the configuration, if there is one.
-    """
+    """Return the restore command and a note for Talos, k0s, k3s or RKE2, or None for other platforms."""
     manifest = snapshot.manifest
     if manifest.source.platform == "talos":
         return (
@@ -329,7 +319,6 @@ def _platform_restore_command(
 
 
 def _detect_server(file: Path, manifest: Manifest) -> DistributionServer | None:
-    """Detect k3s or RKE2 from a snapshot's member names and keys. Return None for other platforms."""
     is_k3s = manifest.source.platform == "k3s"
     if not is_k3s and not any(_K3S_MEMBER_NAME.fullmatch(member.name) for member in manifest.topology):
         return None
@@ -367,7 +356,7 @@ def reject_special_file(to: Path) -> None:
 
 
 class _StandardOutput:
-    """A `FileSink` and `PartFile` that writes to standard output and withholds the last bytes until `commit`."""
+    """A `FileSink` and `PartialFile` that writes to standard output and withholds the last bytes until `commit`."""
 
     _TAIL_BYTES = 512
 
@@ -410,7 +399,6 @@ class _StandardOutput:
 
 
 def _fetch_companions(access: ClusterAccess, snapshot: Snapshot, directory: Path) -> tuple[CompanionFile, ...]:
-    """Download the companion files, after checking that the snapshot has some and that the directory is usable."""
     stored = snapshot.manifest.companions
     if stored is None:
         raise SnapshotNotFound(

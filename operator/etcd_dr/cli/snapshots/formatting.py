@@ -23,26 +23,22 @@ _SIGNATURE_PROBLEM_CELLS: dict[SignatureStatus, StyledText] = {
 
 
 def signer_cell(snapshot: Snapshot) -> StyledText:
-    """Return a table cell with the signer's shortened name, or with the status if the signature is not trusted."""
     name = snapshot.signature.signer
     short_name = name if len(name) <= _MAX_SIGNER_LENGTH else f"{name[: _MAX_SIGNER_LENGTH - 3]}..."
     return _SIGNATURE_PROBLEM_CELLS.get(snapshot.signature.status, (short_name, ""))
 
 
 def key_file_warning_page(invocation: Invocation, key_files: Sequence[KeyFileTrial]) -> Page:
-    """Yield a warning and a hint if an API server key file cannot decrypt the snapshot's encrypted objects."""
     if (problem := find_key_file_problem(key_files)) is not None:
         yield f"warning: {problem.summary}"
         yield hint_block(invocation.hints.complete(problem.next_step))
 
 
 def format_snapshot_size(manifest: Manifest) -> str:
-    """Format the database size and the stored size of a snapshot."""
     return f"{format_size(manifest.database.size_bytes)} ({format_size(manifest.stored_size_bytes)} stored)"
 
 
 def verification_cell(snapshot: Snapshot) -> StyledText:
-    """Return a table cell with the snapshot's verification level, or with its problem if it is unusable."""
     if snapshot.data is not DataPresence.PRESENT:
         return _DATA_PROBLEM_LABELS[snapshot.data], "bad"
     if snapshot.is_damaged:
@@ -53,7 +49,6 @@ def verification_cell(snapshot: Snapshot) -> StyledText:
 
 
 def verification_table(verifications: Iterable[Verification]) -> Table:
-    """Return a table of verification results, ordered from the lowest level to the highest."""
     ordered = sorted(verifications, key=lambda verification: verification.level.rank)
     rows = (
         (verification.level.value, result_cell(verification.result), verification.detail) for verification in ordered

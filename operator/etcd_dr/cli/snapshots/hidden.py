@@ -11,14 +11,12 @@ from etcd_dr.domain.snapshots.hidden_findings import evaluate_hidden
 
 
 def hidden_page(invocation: Invocation, catalog: Catalog) -> Page:
-    """Yield a warning if snapshots are hidden, or if that cannot be checked."""
     if (finding := _find_warning(catalog)) is not None:
         yield f"warning: {finding.summary}", STATUS_STYLES[finding.severity]
         yield hint_block(invocation.hints.complete(finding.next_step), label="  next: ")
 
 
 def hidden_document(invocation: Invocation, catalog: Catalog) -> HiddenWarningDocument | None:
-    """Return the JSON form of the hidden-snapshot warning, or None if there is no warning."""
     if (finding := _find_warning(catalog)) is None:
         return None
     next_step = invocation.hints.complete(finding.next_step)

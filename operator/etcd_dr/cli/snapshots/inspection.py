@@ -31,7 +31,6 @@ def examine_file(invocation: Invocation, file: Path, *, full: bool) -> Inspected
 
 
 def examine_selected_restore_point(invocation: Invocation, choice: RestorePointOptions, *, full: bool) -> InspectedFile:
-    """Build the database for the specified time or revision, and inspect it."""
     selector = parse_choice(choice)
     with cancel_on_signals() as cancellation, open_cluster(invocation, invocation.context(cancellation)) as access:
         restore_point = resolve_restore_point(invocation, access, read_catalog(access.archive), selector)
@@ -39,10 +38,7 @@ def examine_selected_restore_point(invocation: Invocation, choice: RestorePointO
 
 
 def examine_restore_point(access: ClusterAccess, restore_point: RestorePoint, *, full: bool) -> InspectedFile:
-    """Build a temporary database for the restore point and inspect it.
-
-    The result's `path` is a display name that consists of the base snapshot's ID and the number of applied changes.
-    """
+    """Inspect a temporary database for the restore point. The result's `path` is only a display name."""
     from etcd_dr.workflows.changes.build import open_restore_point  # Loads numpy.
 
     ports = access.toolset.with_identities()

@@ -88,7 +88,6 @@ def keygen(invocation: Invocation, options: KeygenCommand) -> None:
 
 
 def _read_public_key(file: Path) -> str:
-    """Return the public key of an age identity or an SSH private key. Raises FileUnreadable for any other file."""
     # cryptography and pyrage are slow to import, so they are loaded on demand.
     from etcd_dr.adapters.signatures import signer_for_key
     from etcd_dr.adapters.signing_key import parse_signing_key
@@ -108,7 +107,7 @@ def _read_public_key(file: Path) -> str:
 
 
 def _generate_encryption_pair(*, post_quantum: bool) -> tuple[str, str]:
-    """Generate an age key pair, and return the recipient and the content of the identity file."""
+    """Return a new age recipient and the content of its identity file."""
     # pyrage is imported here, because signing keys do not need it.
     if post_quantum:
         from etcd_dr.adapters.codec.age import AgeProgram
@@ -125,10 +124,7 @@ def _generate_encryption_pair(*, post_quantum: bool) -> tuple[str, str]:
 
 
 def _generate_signing_pair() -> tuple[str, str]:
-    """Generate a signing key pair, and return the public key and the content of the private key file.
-
-    The public key's comment is the current user.
-    """
+    """Return a new public key and the content of its private key file."""
     from etcd_dr.adapters.signing_key import generate_key_pair  # Loads cryptography.
 
     public, private = generate_key_pair()

@@ -58,7 +58,6 @@ def _coverage_document(log: ChangeLog | None, catalog: Catalog, *, now: datetime
 
 
 def _coverage_page(invocation: Invocation, log: ChangeLog | None, catalog: Catalog, *, now: datetime) -> Page:
-    """Yield the point-in-time recovery window and its gaps."""
     if log is None or not log.spans:
         return
     covered = log.recovery_windows(catalog.snapshots)[::-1]
@@ -184,14 +183,12 @@ def _notes_cell(snapshot: Snapshot, catalog: Catalog) -> Cell:
 
 
 def _explain_cautions(listed: Sequence[Snapshot], catalog: Catalog) -> Page:
-    """Yield the message of the newest caution of each kind in the list."""
     cautions = (catalog.cautions.get(snapshot.summary.id) for snapshot in listed)
     for kind, message in {caution.kind: caution.message for caution in cautions if caution}.items():
         yield f"{kind.label}: {message}"
 
 
 def _signature_problems_page(invocation: Invocation, catalog: Catalog) -> Page:
-    """Yield the catalog's signature problems and the hints to fix them."""
     problems = [(problem.summary, problem.next_step) for problem in evaluate_signatures(catalog)]
     if catalog.unsigned and not catalog.snapshots:
         problems.append(describe_all_unsigned(catalog))
@@ -201,7 +198,6 @@ def _signature_problems_page(invocation: Invocation, catalog: Catalog) -> Page:
 
 
 def find_needed_keys(access: ClusterAccess, snapshots: Sequence[Snapshot]) -> tuple[NeededKey, ...]:
-    """Return the additional keys that are needed to decrypt the snapshots."""
     if not any(snapshot.recipient_sets for snapshot in snapshots):
         return ()
     if not (access.has_settings and access.target.has_encryption_keys):

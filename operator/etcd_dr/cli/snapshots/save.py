@@ -146,7 +146,6 @@ def _save_document(outcome: SnapshotOutcome, url: str) -> SnapshotSaveDocument:
 def _save_disaster_copy(
     invocation: Invocation, file: Path | None, *, node: str | None, labels: Mapping[str, str], overwrite: bool
 ) -> None:
-    """Store the best database copy from the nodes, and print the result for each node."""
     # Imported here, so that a regular save does not load the decoders for external backups.
     from etcd_dr.workflows.external_backups.import_file import ImportRequest, import_file
     from etcd_dr.workflows.snapshots.disaster_copy import open_best_copy
@@ -211,10 +210,6 @@ def _result_page(
 def _open_destination(
     invocation: Invocation, context: Context, file: Path | None, *, overwrite: bool, by_members: bool = False
 ) -> Iterator[_SaveDestination]:
-    """Open the configured store, or a temporary store if `file` is specified.
-
-    Raises UsageError, FileExists or FileUnreadable if the file cannot be written.
-    """
     if file is None:
         invocation.target().require_own_snapshots()
         with open_cluster(invocation, context, by_members=by_members) as access:
@@ -254,7 +249,6 @@ def _open_destination(
 
 
 def _validate_destination(file: Path, *, overwrite: bool) -> Path:
-    """Validate the destination file and return its absolute path. Raises UsageError or FileExists."""
     if str(file) == "-":
         raise UsageError(
             "cannot save a snapshot to standard output, because it must be verified first",
@@ -285,7 +279,6 @@ def _validate_destination(file: Path, *, overwrite: bool) -> Path:
 
 
 def parse_labels(arguments: Sequence[str]) -> dict[str, str]:
-    """Parse KEY=VALUE arguments into labels. Raises UsageError if an argument is malformed."""
     labels = {}
     for argument in arguments:
         key, separator, value = argument.partition("=")

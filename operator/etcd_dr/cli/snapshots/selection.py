@@ -33,10 +33,6 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 
 def parse_choice(choice: RestorePointOptions, *, default: str | None = None) -> Selector:
-    """Parse the snapshot arguments into a selector.
-
-    Raises UsageError if the arguments conflict, or if no snapshot is specified and there is no default.
-    """
     if selector := selector_from_options(
         choice.snapshot, at=choice.at, revision=choice.revision, now=datetime.now(UTC)
     ):
@@ -55,7 +51,6 @@ def parse_choice(choice: RestorePointOptions, *, default: str | None = None) -> 
 def resolve_snapshot(
     invocation: Invocation, catalog: Catalog, selector: Selector, *, uses_content: bool = True
 ) -> Snapshot:
-    """Return the snapshot that matches the selector, and print any notes or warnings about the selection."""
     selection = select(catalog, selector, uses_content=uses_content)
     if selection.note:
         invocation.note(invocation.hints.complete(f"{selection.snapshot.id}: {selection.note}"))
@@ -72,10 +67,7 @@ def _warn_of_caution(invocation: Invocation, catalog: Catalog, snapshot: Snapsho
 def resolve_restore_point(
     invocation: Invocation, access: ClusterAccess, catalog: Catalog, selector: Selector, *, uses_content: bool = True
 ) -> RestorePoint:
-    """Return the restore point that matches the selector, and print any notes or warnings about the selection.
-
-    The change log is listed only if the selector is a time or a revision.
-    """
+    """Resolve the selector and print any warnings. The change log is listed only for a time or a revision."""
     if not isinstance(selector, AtTime | AtRevision) or not any(access.store.list_folders(access.layout.changes)):
         return RestorePoint.of(resolve_snapshot(invocation, catalog, selector, uses_content=uses_content))
     log = read_change_log(access.archive)
@@ -95,16 +87,10 @@ def resolve_restore_point(
 def default_selector(
     trusted: Sequence[str] | None, *, fallback: str | None = None, at: str | None = None
 ) -> str | None:
-    """Return the selector to use if the user did not specify a snapshot.
-
-    If --trust-unsigned lists exactly one snapshot and no time is specified, the result is that snapshot's ID.
-    Otherwise, it is `fallback`.
-    """
     return trusted[0] if trusted and len(trusted) == 1 and at is None else fallback
 
 
 def read_trusted_catalog(access: ClusterAccess, trusted: Sequence[str] | None) -> Catalog:
-    """Read the catalog, and make the unsigned snapshots whose IDs are in `trusted` available for selection."""
     return trust_snapshots(read_catalog(access.archive), trusted or ())
 
 

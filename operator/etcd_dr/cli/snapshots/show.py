@@ -44,7 +44,6 @@ from etcd_dr.workflows.snapshots.catalog import read_catalog
 
 
 def _restore_point_rows(restore_point: RestorePoint) -> Iterator[tuple[str, Cell]]:
-    """Yield rows that describe the changes between the base snapshot and the restore point, if there are any."""
     if not restore_point.segments:
         return
     first = restore_point.segments[0].name.first
@@ -226,7 +225,6 @@ def _describe_companions(companions: CompanionsFacts) -> str:
 
 
 def _database_warnings_page(invocation: Invocation, manifest: Manifest) -> Page:
-    """Yield warnings about incorrect member records or an unfinished downgrade in the snapshot's database."""
     source = manifest.source
     database = manifest.database
     owner = source.member_name or source.member_id or "this snapshot"

@@ -137,7 +137,6 @@ def _result_document(examined: SigningCandidate, signature: SignatureCheck | Non
 
 
 def _review_page(examined: Sequence[SigningCandidate], removed: Sequence[RemovedSnapshot], *, now: datetime) -> Page:
-    """Yield the snapshots for the user to review. Each reason for a skipped verification is printed only once."""
     rows = [_review_row(result, format_table_age(result.snapshot.taken_at, now=now)) for result in examined]
     rows += [(record.id, format_table_age(record.taken_at, now=now), "", "", "", "", "missing") for record in removed]
     headings = ("ID", "AGE", "REVISION", "KEYS", "TAKEN BY", "SIGNED BY", "RESULT")
@@ -147,7 +146,6 @@ def _review_page(examined: Sequence[SigningCandidate], removed: Sequence[Removed
 
 
 def _skip_reason(examined: SigningCandidate) -> str:
-    """Return why the snapshot's content was not verified, or an empty string if no check was skipped."""
     outcome = examined.outcome
     return outcome.skipped[0].reason if outcome is not None and outcome.skipped else ""
 

@@ -102,7 +102,6 @@ def detect_plain_database(path: Path) -> FileKind | None:
 
 
 def status_page(inspected: InspectedFile) -> Page:
-    """Yield the human-readable report for an inspected file."""
     examination = inspected.examination
     yield key_value_table(_file_rows(inspected))
     for warning in inspected.warnings:

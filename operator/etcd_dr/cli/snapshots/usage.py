@@ -10,7 +10,6 @@ _NUMERIC_HEADINGS = ("KEYS", "BYTES", "OLD REVISIONS", "OLD BYTES")
 
 
 def usage_page(usage: UsageTable) -> Page:
-    """Yield the usage table and a summary of the space that maintenance would reclaim."""
     rows: list[tuple[Cell, ...]] = [
         (*usage.names(row), row.keys, format_size(row.bytes), row.old_revisions, format_size(row.old_bytes))
         for row in (*usage.rows, usage.total)

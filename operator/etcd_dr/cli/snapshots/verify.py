@@ -131,7 +131,6 @@ def _report_inspection(invocation: Invocation, inspected: InspectedFile) -> int:
 def _verify_change_log(
     outcomes: Sequence[VerifyOutcome], catalog: Catalog, log: ChangeLog | None, ports: ConfiguredToolset
 ) -> list[VerifyOutcome]:
-    """Verify the changes that lead up to each readable snapshot, and return the updated outcomes."""
     if log is None or not log.spans:
         return list(outcomes)
     from etcd_dr.workflows.changes.build import restore_point_for, verify_changes  # Loads numpy.
@@ -183,7 +182,6 @@ def _verification_page(invocation: Invocation, outcomes: Sequence[VerifyOutcome]
 
 
 def verification_rows(outcome: VerifyOutcome) -> Iterator[tuple[Cell, ...]]:
-    """Yield a (check, result, detail) row for each completed or skipped verification."""
     for verification in outcome.verifications:
         yield verification.level.value, result_cell(verification.result), verification.detail
     if outcome.companions is not None:

@@ -56,17 +56,14 @@ class StoreSection(Section):
 
     @classmethod
     def kinds(cls) -> tuple[str, ...]:
-        """Return the supported store types, which are the names of the mutually exclusive fields."""
         return tuple(field for field in cls.model_fields if field not in ("name", "prefix"))
 
     @property
     def kind(self) -> str:
-        """The store type, such as `s3` or `directory`."""
         return next(kind for kind in self.kinds() if getattr(self, kind) is not None)
 
     @property
     def settings(self) -> StoreTypeSection:
-        """The settings that are specific to the store type."""
         settings: StoreTypeSection = getattr(self, self.kind)
         return settings
 
@@ -98,7 +95,6 @@ class StoreSection(Section):
         return self.settings.url_with_settings(url, include_all=self.name == COMMAND_LINE_STORE_NAME)
 
     def with_max_timeout(self, limit: timedelta) -> Self:
-        """Return a copy whose timeout for listings and small objects is at most `limit`."""
         return self.model_copy(update={self.kind: self.settings.with_max_timeout(limit)})
 
     def split_cluster_folder(self) -> tuple[StoreSection, str] | None:
@@ -146,7 +142,6 @@ class ResolvedStore:
     ambiguity: str = ""
     next_step: str = ""
     note: str = ""
-    """A note for the user about how the argument was interpreted."""
 
 
 def resolve_store(text: str, *, configured_stores: Sequence[StoreSection] = ()) -> ResolvedStore:
@@ -185,7 +180,6 @@ def resolve_store(text: str, *, configured_stores: Sequence[StoreSection] = ()) 
 
 
 def parse_store_url(text: str) -> StoreSection:
-    """Return the store for a path or URL, or raise ValueError if the text is invalid or ambiguous."""
     resolved = resolve_store(text)
     if resolved.ambiguity:
         raise ValueError(resolved.ambiguity)
@@ -207,7 +201,6 @@ def _directory_store(path: Path) -> StoreSection:
 
 
 def _resolve_path(text: str, location: str, *, configured_stores: Sequence[StoreSection]) -> ResolvedStore:
-    """Resolve an argument without a URL scheme to a directory or a configured store."""
     if text != location and is_directory(text):
         both_exist = is_directory(location)
         return ResolvedStore(
@@ -238,7 +231,6 @@ def _resolve_path(text: str, location: str, *, configured_stores: Sequence[Store
 
 
 def _resolve_name(location: str, directory: StoreSection, named: StoreSection) -> ResolvedStore:
-    """Choose between a configured store and a local directory that has the same name."""
     local = f"the directory ./{location}"
     configured = f"the configured store {location}"
     if not is_directory(location) or named.directory == directory.directory:
@@ -310,6 +302,5 @@ def _stripped_suffix_note(text: str, url: str) -> str:
 
 
 def _unexpanded_variable_note(location: str) -> str:
-    """Return a note if the location contains an unexpanded shell variable, or else an empty string."""
     match = _VARIABLE.search(location)
     return f"the variable {match[0]} was not expanded and is treated as literal text" if match else ""

@@ -1,8 +1,4 @@
-"""Settings for a store in a local directory or a mounted share.
-
-The store can be specified as a path (`/backups/etcd`, `./backups`) or as a URL (`file:///backups/etcd`). The URL takes
-no query parameters.
-"""
+"""Settings for a store in a local directory or a mounted share."""
 
 from __future__ import annotations
 
@@ -38,7 +34,6 @@ class DirectorySection(StoreTypeSection):
 
 
 def expand_path(text: str) -> Path:
-    """Expand `~` and make the path absolute, or raise ValueError if the home directory is unknown."""
     try:
         return Path(text).expanduser().absolute()
     except RuntimeError as error:
@@ -46,10 +41,8 @@ def expand_path(text: str) -> Path:
 
 
 def is_directory(path: str | Path) -> bool:
-    """Return whether the path is a directory, or False if it cannot be checked."""
     return os.path.isdir(path)  # noqa: PTH112 - Path.is_dir raises errors, such as for an overlong name.
 
 
 def exists(path: str) -> bool:
-    """Return whether the path exists, or False if it cannot be checked."""
     return os.path.exists(path)  # noqa: PTH110 - Path.exists raises errors, such as for an overlong name.

@@ -94,7 +94,6 @@ class S3Section(StoreTypeSection):
     @field_validator("bucket", "endpoint", "region", mode="before")
     @classmethod
     def _strip_stray_characters(cls, value: object) -> object:
-        """Strip the whitespace and quotes that Windows line endings or templates can leave around a value."""
         return value.strip(STRAY_CHARACTERS) if isinstance(value, str) else value
 
     @model_validator(mode="before")
@@ -166,7 +165,6 @@ class S3Section(StoreTypeSection):
 
     @property
     def locks_objects(self) -> bool:
-        """Whether every object is written with retention or a legal hold."""
         return self.object_lock_mode is not None or self.object_lock_legal_hold
 
     @property
@@ -197,10 +195,7 @@ class S3Section(StoreTypeSection):
 
     @classmethod
     def suggest_url(cls, scheme: str, rest: str) -> str:
-        """Convert another tool's bucket URL to the etcd-dr format, or return an empty string if it is not recognized.
-
-        This handles plain HTTP URLs and restic's `s3:HOST/BUCKET/PREFIX` and `s3:https://HOST/BUCKET/PREFIX`.
-        """
+        """Convert a plain HTTP URL or restic's `s3:HOST/BUCKET/PREFIX` to the etcd-dr format."""
         if scheme not in ("s3", "http", "https") or "@" in rest:
             return ""
         protocol, separator, path = (rest if scheme == "s3" else f"{scheme}:{rest}").rpartition("://")
@@ -231,7 +226,6 @@ _LOCATION_SETTINGS = ("endpoint", "region", "path_style", "ca_file")
 
 
 def _describe_unknown_parameters(names: Sequence[str]) -> str:
-    """Return an error message for unknown URL parameters, with suggested corrections."""
     if "tags" in names:
         return "tags cannot be set in a URL; set stores[].s3.tags in a configuration file"
     suggestions = {name: get_close_matches(name.lower().replace("-", "_"), _URL_SETTINGS, 1) for name in names}

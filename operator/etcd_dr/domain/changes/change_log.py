@@ -85,14 +85,11 @@ class SegmentName:
 
     @property
     def count(self) -> int:
-        """The number of revisions in the segment."""
         return self.last - self.first + 1
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Segment:
-    """A change log segment as it appears in the store's listing."""
-
     recording_id: SnapshotId
     name: SegmentName
     size_bytes: int
@@ -187,7 +184,6 @@ class LogSpan:
 
     @cached_property
     def since(self) -> datetime:
-        """The start of the span's time range, which precedes its first change."""
         return self.received_by(self.first - 1)
 
     @cached_property
@@ -250,10 +246,7 @@ class LogSpan:
         return sorted(bases, key=lambda snapshot: (revision_of(snapshot), snapshot.order))
 
     def _is_base(self, snapshot: Snapshot, origin: Snapshot | None) -> bool:
-        """Return whether the snapshot belongs to this span's history and revision range.
-
-        `origin` is the snapshot that the recording started from, if it still exists.
-        """
+        """`origin` is the snapshot that the recording started from, if it still exists."""
         if not self.first - 1 <= revision_of(snapshot) <= self.last or not is_usable_base(snapshot):
             return False
         if snapshot is origin:
@@ -281,10 +274,7 @@ class RecoveryWindow:
     last_revision: int
 
     def describe(self, *, now: datetime) -> str:
-        """Describe the window, such as "any point in time from 12 Dec 03:00 UTC until 8 s ago".
-
-        The start of a long window is rounded up to the minute.
-        """
+        """Describe the window, such as "any point in time from 12 Dec 03:00 UTC until 8 s ago"."""
         ago = max(now - self.until, timedelta(0))
         until = (
             f"{ago.total_seconds():.0f} s ago" if ago < timedelta(minutes=1) else f"{format_prose_duration(ago)} ago"
@@ -324,7 +314,6 @@ class ChangeLog:
         return self.newest is not None and now - max(span.until for span in self.spans) <= MAX_ACTIVE_LOG_AGE
 
     def without_mismatches(self, snapshots: Iterable[Snapshot]) -> ChangeLog:
-        """Return the log without the revision ranges that did not match one of the snapshots."""
         spans = list(self.spans)
         for snapshot in snapshots:
             comparison = snapshot.summary.changes
@@ -374,7 +363,6 @@ class ChangeLog:
         return None
 
     def at_time(self, timestamp: datetime, snapshots: Sequence[Snapshot]) -> RestorePoint | None:
-        """Return the restore point for a time, or None if the log does not cover that time."""
         for span in reversed(self.without_mismatches(snapshots).spans):
             if span.since <= timestamp <= span.until:
                 bases = [snapshot for snapshot in span.bases(snapshots) if span.written_by(snapshot) <= timestamp]
@@ -414,7 +402,6 @@ def usable_bases(catalog: Catalog) -> tuple[Snapshot, ...]:
 
 
 def is_usable_base(snapshot: Snapshot) -> bool:
-    """Return whether changes can be replayed onto the snapshot."""
     return not snapshot.is_damaged and snapshot.summary.external_file is None
 
 
@@ -423,7 +410,6 @@ def _sort_spans(spans: Iterable[LogSpan]) -> tuple[LogSpan, ...]:
 
 
 def _mark_clock_corrections(spans: Sequence[LogSpan]) -> Iterator[LogSpan]:
-    """Yield the sorted spans, setting `clock_corrected_at` if an adjacent span shows that the clock was ahead."""
     for index, span in enumerate(spans):
         for other in (*spans[max(index - 1, 0) : index], *spans[index + 1 : index + 2]):
             has_later = span.last < other.first <= other.last
@@ -448,7 +434,6 @@ def _exclude_revisions(span: LogSpan, recording_id: str, after: int, up_to: int)
 
 
 def _restore_point(span: LogSpan, base: Snapshot, *, at: datetime, revision: int | None = None) -> RestorePoint:
-    """Return a restore point with the non-empty segments that lead from `base` to the given time or revision."""
     start = revision_of(base)
     end = span.last if revision is None else revision
     segments: Iterable[Segment] = (
@@ -460,7 +445,6 @@ def _restore_point(span: LogSpan, base: Snapshot, *, at: datetime, revision: int
 
 
 def _idle_periods(segments: Iterable[Segment]) -> dict[int, tuple[datetime, datetime]]:
-    """Return the period covered by empty segments after each revision."""
     periods: dict[int, tuple[datetime, datetime]] = {}
     for name in (segment.name for segment in segments if not segment.name.count):
         since, until = periods.get(name.last, (name.since, name.until))
@@ -509,5 +493,4 @@ class RestorePoint:
 
     @classmethod
     def of(cls, snapshot: Snapshot) -> RestorePoint:
-        """Return the restore point of the snapshot itself, with no changes to replay."""
         return cls(snapshot, (), snapshot.taken_at, revision_of(snapshot))

@@ -13,10 +13,7 @@ from etcd_dr.domain.changes.payload import Ints, UInts, parse_payload
 
 Flags = NDArray[np.bool_]
 RecordHashes = tuple[UInts, UInts, Ints]
-"""A sorted batch of snapshot records, as three arrays.
-
-They contain the main revisions, the sub-revisions as `2 * sub + is_deletion`, and the `hash` of each record.
-"""
+"""A sorted batch of snapshot records: main revisions, `2 * sub + is_deletion`, and record hashes."""
 POSITION_COLUMN = 0
 KEY_COLUMN = 1
 RECORD_COLUMN = 2
@@ -47,7 +44,6 @@ class FingerprintBlock:
 
     @classmethod
     def of(cls, payload: bytes, first_revision: int) -> FingerprintBlock:
-        """Compute the fingerprints of a segment payload. Raises Malformed if the payload is invalid."""
         changes = parse_payload(payload, first_revision)
         rows = np.empty((len(changes), 3), dtype=np.int64)
         rows[:, POSITION_COLUMN] = (changes.main - np.uint64(first_revision)) << np.uint64(
@@ -63,7 +59,6 @@ class FingerprintBlock:
 
 
 def merge_blocks(blocks: Sequence[FingerprintBlock]) -> FingerprintBlock:
-    """Merge adjacent blocks into one."""
     first = blocks[0].first
     rows = np.concatenate([block.rows for block in blocks])
     offsets = np.repeat([block.first - first for block in blocks], [len(block) for block in blocks])

@@ -20,10 +20,7 @@ _RUNBOOK_HINT = f"To find the cause, see `{_RUNBOOK}`."
 
 
 def evaluate_change_log(status: ChangeLogStatus, *, newest_verified_at: datetime | None) -> Iterator[Finding]:
-    """Yield the findings about the change log.
-
-    `newest_verified_at` is when the newest verified snapshot was taken. Recording cannot start without such a snapshot.
-    """
+    """Yield the findings about the change log. Recording cannot start without a verified snapshot."""
     if status.listing_failure is not None:
         summary = f"cannot list the change log, so its coverage is unknown: {status.listing_failure.message}"
         yield Finding(
@@ -97,7 +94,6 @@ def _check_progress(status: ChangeLogStatus, newest_verified_at: datetime) -> It
 
 
 def _check_gaps(status: ChangeLogStatus) -> Iterator[Finding]:
-    """Yield a warning for an ongoing gap, or an informational finding for a gap that ended recently."""
     gap = status.recording.gap if status.recording is not None else None
     is_ongoing = gap is not None and gap.until is None
     last = status.gaps[-1] if status.gaps else None

@@ -99,12 +99,10 @@ class ChangeBatch:
 
     @property
     def records(self) -> Iterator[bytes]:
-        """The serialized `KeyValue` of each change."""
         return (self.payload[start:end] for start, end in zip(self.start.tolist(), self.end.tolist(), strict=True))
 
     @property
     def keys(self) -> Iterator[bytes]:
-        """The etcd key of each change. Raises Malformed if a key length is invalid."""
         start, size, is_long = _decode_lengths(np.frombuffer(self.payload, dtype=np.uint8), self.start + 1)
         for row in np.flatnonzero(is_long).tolist():
             size[row], start[row] = decode_varint(self.payload, int(self.start[row]) + 1)
@@ -117,7 +115,6 @@ class ChangeBatch:
         return (piece for pair in zip(revision_keys, self.records, strict=True) for piece in pair)
 
     def part(self, first: int, last: int) -> ChangeBatch:
-        """Return the changes in the rows from `first` up to, but not including, `last`."""
         return self._select_rows(
             slice(first, last), [(max(0, row - first), at) for row, at in self.times if row < last]
         )
@@ -147,20 +144,16 @@ class ChangeBatch:
         )
 
     def count_up_to(self, revision: int) -> int:
-        """Return the number of changes at or below the revision."""
         return int(np.searchsorted(self.main, np.uint64(revision), side="right"))
 
     def count_received_by(self, timestamp: datetime) -> int:
-        """Return the number of changes that had been received by the given time."""
         return next((row for row, at in self.times if at > timestamp), len(self))
 
 
 def parse_payload(payload: bytes, revision: int) -> ChangeBatch:
-    """Parse an untrusted payload that starts at `revision`. Raises Malformed if it is invalid.
+    """Parse an untrusted payload that starts at `revision`, in bounded memory and without copying records.
 
-    The parser makes one pass in bounded memory and handles millions of changes per second. It reads only the event
-    lengths in a Python loop, and decodes the events with numpy unless their encoding is unusual. Records are returned
-    as offsets into the payload, without copying.
+    Raises Malformed if it is invalid.
     """
     scanner = _PayloadScanner(payload)
     parts: list[tuple[Ints, Ints, Ints]] = []
@@ -178,8 +171,6 @@ def parse_payload(payload: bytes, revision: int) -> ChangeBatch:
 
 
 class _PayloadScanner:
-    """Scans the top-level fields of a payload."""
-
     def __init__(self, payload: bytes) -> None:
         self._payload = payload
         self.offset = 0
@@ -190,7 +181,6 @@ class _PayloadScanner:
         """The first row and the number of events of each revision that has several events."""
 
     def scan_events(self) -> tuple[Ints, Ints]:
-        """Return the start and end offsets of the next batch of events."""
         payload = self._payload
         at = self.offset
         ends: list[int] = []
@@ -290,10 +280,7 @@ def _decode_lengths(image: NDArray[np.uint8], at: Ints) -> tuple[Ints, Ints, NDA
 
 
 def _locate_record(event: bytes) -> tuple[int, int, bool]:
-    """Return the start offset, end offset and deletion flag of the record in one event.
-
-    For a deletion, the range covers only the key (field 1), because etcd stores nothing else.
-    """
+    """Return the start offset, end offset and deletion flag of the record in one event."""
     if event[:1] == bytes([_RECORD_TAG]):
         size, at = decode_varint(event, 1)
         if at + size != len(event):
@@ -338,7 +325,6 @@ class PayloadWriter:
         self._parts: list[bytes] = []
 
     def add_lease(self, lease_id: int, granted_seconds: int) -> None:
-        """Add a lease that later events refer to."""
         self._add(encode_field(_LEASE, encode_field(1, lease_id) + encode_field(2, granted_seconds)))
 
     def add_revision(self, events: list[bytes], *, received_ms: int) -> None:

@@ -1,10 +1,9 @@
 """The status of change recording and the resulting point-in-time recovery windows.
 
-The recording process always knows where the log ends. Other processes know this only as of their last read of the
-store. An idle cluster extends the log once a minute, so an age of up to one minute does not indicate a delay.
+Only the recorder always knows where the log ends. Other processes rely on their last read of the store. An idle cluster
+extends the log once a minute, so an age of up to one minute does not indicate a delay.
 
 All windows come from `ChangeLog.recovery_windows`, so that listings, the status page, metrics and health rules agree.
-In a gap between two windows, only snapshots can be restored. A gap ends when recording resumes from a new snapshot.
 """
 
 from __future__ import annotations
@@ -34,7 +33,6 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.errors import Failure
 
 IDLE_SEGMENT_INTERVAL = timedelta(minutes=1)
-"""How often an empty segment is stored while the cluster is idle."""
 
 _MAX_LAG_INTERVALS = 6
 _MIN_LATE_DELAY = timedelta(seconds=30)
@@ -54,9 +52,7 @@ class RecordingState:
     """The size of the changes that are buffered on the local disk."""
     failure: Failure | None = None
     gap: RecordingGap | None = None
-    """The most recent gap in the change log."""
     recording_id: SnapshotId | None = None
-    """The ID of the active recording, if there is one."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +106,6 @@ def current_recovery_windows(
 
 
 def _with_progress(log: ChangeLog, snapshots: Sequence[Snapshot], recording: RecordingState) -> ChangeLog:
-    """Extend the log with a synthetic segment for the changes that were stored since the log was listed."""
     recording_id = recording.recording_id
     until = recording.covered_until
     base = next((snapshot for snapshot in snapshots if snapshot.id == recording_id), None)
@@ -174,7 +169,6 @@ class RecordingSettings:
 
     @property
     def max_lag(self) -> timedelta:
-        """The age of the log's end beyond which recording is reported as lagging."""
         return max(_MAX_LAG_INTERVALS * self.interval, MAX_ACTIVE_LOG_AGE)
 
     @property
@@ -193,9 +187,7 @@ class ChangeLogStatus:
     recording: RecordingState | None = None
     """The recorder's state, or None if this process is not the recorder."""
     compared: Snapshot | None = None
-    """The newest snapshot that was compared with the log."""
     confirmed_periods: tuple[tuple[datetime, datetime], ...] = ()
-    """The periods in which snapshot comparisons confirmed that changes were recorded."""
     late: tuple[LatePeriod, ...] = ()
     pruned_period: tuple[datetime, datetime] | None = None
     """A period that the log may have covered before retention removed its segments."""
@@ -223,18 +215,15 @@ class ChangeLogStatus:
 
     @property
     def gaps(self) -> tuple[tuple[datetime, datetime], ...]:
-        """The periods between the recovery windows, oldest first."""
         return tuple((before.until, after.since) for before, after in pairwise(self.windows))
 
     @property
     def matches_snapshot(self) -> bool | None:
-        """Whether the log matched the last snapshot that it was compared with, or None if there was no comparison."""
         changes = self.compared.summary.changes if self.compared is not None else None
         return changes.agrees if changes is not None else None
 
     @property
     def age(self) -> timedelta | None:
-        """The time since the end of the newest recovery window, or None if there is no window."""
         return max(self.observed_at - self.windows[-1].until, timedelta(0)) if self.windows else None
 
     @property
@@ -244,7 +233,6 @@ class ChangeLogStatus:
 
     @property
     def failure(self) -> Failure | None:
-        """The error that prevents this process from recording, if it has outlasted the grace period."""
         failure = self.recording.failure if self.recording is not None else None
         return failure if self.age is None or self.age > _FAILURE_GRACE_PERIOD else None
 
@@ -256,12 +244,10 @@ class ChangeLogStatus:
 
     @property
     def is_active(self) -> bool:
-        """Whether changes appear to be recorded without errors or lag."""
         is_recent = self.age is not None and self.age <= self.settings.max_lag
         return is_recent and not self.is_ahead and self.failure is None
 
     def is_starting_from(self, newest: Snapshot) -> bool:
-        """Return whether the snapshot is so recent that its first change log segment may not be stored yet."""
         is_new = self.observed_at - newest.taken_at <= self.settings.max_lag
         return self.settings.is_enabled and is_new and self.failure is None
 
@@ -311,17 +297,13 @@ def change_log_status(
 
 
 def compared_snapshot(snapshot: Snapshot) -> ComparedSnapshot:
-    """Return the change log coverage that the snapshot's manifest confirms."""
     changes = snapshot.summary.changes
     after = changes.agreed_after if changes is not None else None
     return ComparedSnapshot(snapshot.taken_at, snapshot.summary.revision, after)
 
 
 def _pruned_period(snapshots: Sequence[Snapshot], *, kept_since: datetime) -> tuple[datetime, datetime] | None:
-    """Return the period that may have been recorded but is older than the log's retention period.
-
-    It starts at the snapshot that precedes the first snapshot that was compared with the log.
-    """
+    """Return the period that may have been recorded but is older than the log's retention period."""
     first = next((index for index, snapshot in enumerate(snapshots) if snapshot.summary.changes is not None), None)
     if first is None:
         return None

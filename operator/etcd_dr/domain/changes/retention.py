@@ -35,16 +35,12 @@ _ORPHAN_GRACE_PERIOD = timedelta(days=1)
 
 @dataclass(frozen=True, slots=True)
 class RetainedLog:
-    """A cluster's change log and its retention period."""
-
     log: ChangeLog
     keep: timedelta
 
 
 @dataclass(frozen=True, slots=True)
 class SegmentRemoval:
-    """The removable segments of one recording, in order, with a human-readable reason."""
-
     recording_id: SnapshotId
     segments: tuple[Segment, ...]
     reason: str
@@ -191,7 +187,6 @@ def _first_base(span: LogSpan, bases: Sequence[Snapshot], since: datetime) -> Sn
 
 
 def _preferred_base(snapshots: Sequence[Snapshot]) -> Snapshot:
-    """Return the newest verified snapshot, or the newest snapshot if none is verified."""
     return next((snapshot for snapshot in reversed(snapshots) if snapshot.is_verified), snapshots[-1])
 
 
@@ -200,7 +195,6 @@ def _day(snapshot: Snapshot, time_zone: tzinfo) -> str:
 
 
 def _is_within(name: str, span: LogSpan) -> bool:
-    """Return whether the time in a snapshot ID falls within the span."""
     try:
         return span.since <= SnapshotId.parse(name).taken_at <= span.until
     except ValueError:

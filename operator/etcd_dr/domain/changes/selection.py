@@ -35,7 +35,7 @@ from etcd_dr.hints import hint
 
 @dataclass(frozen=True, slots=True)
 class RestorePointSelection:
-    """The selected restore point, with a note for the user about any assumptions or deviations from the request."""
+    """The selected restore point, with a note about any deviation from the request."""
 
     restore_point: RestorePoint
     is_exact: bool = True
@@ -80,8 +80,6 @@ def _snapshot_only(selection: SnapshotSelection) -> RestorePointSelection:
 
 @dataclass(frozen=True, slots=True)
 class _RestorePointResolver:
-    """Resolves a time or revision against a non-empty change log."""
-
     catalog: Catalog
     log: ChangeLog
     now: datetime | None
@@ -164,10 +162,6 @@ class _RestorePointResolver:
     def _last_before(
         self, selector: AtTime | AtRevision, snapshots: Sequence[Snapshot], history: RevisionHistory | None = None
     ) -> RestorePoint | None:
-        """Return the last restore point before a time or revision that the log does not cover.
-
-        If `history` is given, skip states that belong to other histories.
-        """
         windows = self.log.recovery_windows(snapshots)
         if isinstance(selector, AtTime):
             ends = [window.until for window in windows if window.until <= selector.timestamp]
@@ -184,7 +178,6 @@ class _RestorePointResolver:
         return restore_point
 
     def _revision_fallback_notes(self, selector: AtRevision, fallback: RestorePoint) -> Iterator[str]:
-        """Yield notes about the revision that is used instead of the requested one, and the next available one."""
         requested = selector.revision
         at = fallback.revision or 0
         missing = revisions_between(written_ranges(self.catalog.snapshots), after=at, up_to=requested)
@@ -203,7 +196,6 @@ class _RestorePointResolver:
             yield f"the next available revision is {following.first_revision - 1}"
 
     def _time_fallback_notes(self, selector: AtTime, fallback: RestorePoint) -> Iterator[str]:
-        """Yield notes about the time that is used instead of the requested one, and the next available one."""
         if selector.assumption:
             yield f"interpreted the time as {format_rfc3339(selector.timestamp)} (assuming {selector.assumption})"
         earlier = format_prose_duration(selector.timestamp - fallback.at.replace(microsecond=0))
@@ -222,7 +214,6 @@ class _RestorePointResolver:
             yield f"the next available point in time is {format_rfc3339(following.since)}"
 
     def _add_earliest_time(self, error: SnapshotNotFound) -> SnapshotNotFound:
-        """Add the earliest available time and any clock warning to the error's hint."""
         if windows := self._windows:
             error.next_step = hint(
                 f"The earliest available point in time is --at {format_rfc3339(windows[0].since)}.", error.next_step
@@ -245,7 +236,6 @@ class DrillRestorePoint:
 
     @classmethod
     def of(cls, restore_point: RestorePoint, log: ChangeLog, catalog: Catalog) -> DrillRestorePoint:
-        """Pair a restore point with the next snapshot in its history, if there is one."""
         base = restore_point.snapshot
         snapshots = catalog.snapshots
         last = restore_point.revision if restore_point.revision is not None else restore_point.segments[-1].name.last
@@ -258,10 +248,7 @@ class DrillRestorePoint:
 
 
 def pick_random_restore_point(catalog: Catalog, log: ChangeLog, rng: random.Random) -> DrillRestorePoint | None:
-    """Pick a random restore point between the last two verified snapshots, or after the only one.
-
-    Returns None if the change log does not cover that range.
-    """
+    """Pick a random restore point between the last two verified snapshots, or after the only one."""
     newest = catalog.newest_verified
     snapshots = catalog.snapshots
     for span in reversed(log.without_mismatches(snapshots).spans):

@@ -100,12 +100,10 @@ def describe_auxiliary_name(name: str) -> str:
 
 
 def is_named_as_backup(name: str) -> bool:
-    """Return whether a known backup tool uses `name`, or the path contains a backup keyword."""
     return parse_backup_name(name).platform != "etcd" or _BACKUP_KEYWORD.search(name) is not None
 
 
 def match_name(name: str) -> NameMatch:
-    """Return how strongly `name` suggests a backup, without comparing it with other files."""
     if describe_auxiliary_name(name):
         return NameMatch.AUXILIARY
     stem = _LAYER_AND_NUMBER_SUFFIXES.sub("", normalize_file_name(name.rpartition("/")[2]))
@@ -119,7 +117,6 @@ def match_name(name: str) -> NameMatch:
 
 
 def skip_reason(name: str, content: BackupContent) -> str:
-    """Return the category under which a file that is not a backup is counted."""
     return describe_auxiliary_name(name) or _SKIP_REASONS.get(content, "other files without an etcd database")
 
 

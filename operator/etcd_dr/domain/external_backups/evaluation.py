@@ -1,7 +1,7 @@
-"""Findings that are specific to external backups.
+"""Findings about external backups.
 
 The `watch` command, health checks and readiness checks all use `evaluate_external_files`, so they report the same
-problems. `ExternalBackupEvaluation` is the overall result for `watch`, and needs no access to the cluster.
+problems.
 """
 
 from __future__ import annotations
@@ -55,10 +55,9 @@ _TOKEN_FILE = "/var/lib/rancher/{k3s,rke2}/server/token"  # noqa: S105 - a path,
 def evaluate_external_files(
     ledger: ExternalBackupLedger, *, last_good_at: datetime | None, are_files_listed: bool = False
 ) -> Iterator[Finding]:
-    """Yield findings about unusable files, backups of several clusters in one location, and the server token.
+    """Yield findings about unusable files, mixed clusters and the server token.
 
-    `last_good_at` is the time of the newest good backup, if any. If `are_files_listed` is true, the output already
-    lists each file, so the hints do not refer to that list.
+    Set `are_files_listed` if the output already lists each file.
     """
     list_hint = "" if are_files_listed else _LIST_FILES_HINT
     newer = ledger.failed_since(last_good_at)
@@ -94,7 +93,6 @@ def evaluate_external_files(
 
 
 def find_padding_warning(snapshot: Snapshot) -> PaddingWarning | None:
-    """Return the padding warning for an intact external backup, if it has one."""
     file = snapshot.summary.external_file
     if file is None or not snapshot.is_verified:
         return None
@@ -109,7 +107,6 @@ def find_padding_warning(snapshot: Snapshot) -> PaddingWarning | None:
 
 
 def evaluate_padding(catalog: Catalog) -> Iterator[Finding]:
-    """Yield a finding if etcdutl rejects intact backups. It is a warning if the newest good backup is one of them."""
     padded = [
         (snapshot, warning) for snapshot in catalog.snapshots if (warning := find_padding_warning(snapshot)) is not None
     ]
@@ -130,7 +127,6 @@ def evaluate_padding(catalog: Catalog) -> Iterator[Finding]:
 
 
 def _explain_newer_files(good: Snapshot, catalog: Catalog, *, now: datetime) -> Iterator[Finding]:
-    """Yield a finding if an intact file has a later date than the newest good backup."""
     newer = [snapshot for snapshot in catalog.snapshots if snapshot.is_verified and snapshot.taken_at > good.taken_at]
     if not newer:
         return
@@ -236,8 +232,6 @@ def _evidence(files: tuple[BadFile, ...]) -> dict[str, EvidenceValue]:
 
 @dataclass(frozen=True, slots=True)
 class ExternalBackupEvaluation:
-    """The overall result of checking external backups, as a one-line summary and a list of findings."""
-
     summary: str
     findings: tuple[Finding, ...]
 
@@ -258,10 +252,10 @@ class ExternalBackupEvaluation:
         unsettled_count: int = 0,
         failed_drill: Verification | None = None,
     ) -> ExternalBackupEvaluation:
-        """Evaluate the external backups after a scan.
+        """Evaluate a scan.
 
-        `interval` is the expected time between backups, if known. `limit` is the scan's read limit. `unsettled_count`
-        is the number of files that were skipped because they may still be being written.
+        `interval` is the expected time between backups, and `limit` is the read limit. `unsettled_count` counts the
+        files that may be incomplete.
         """
         good = catalog.newest_verified
         if good is None:
@@ -278,7 +272,6 @@ class ExternalBackupEvaluation:
 
 
 def _explain_no_good_backup(ledger: ExternalBackupLedger, *, limit: int, unsettled_count: int) -> Iterator[Finding]:
-    """Yield the findings for a location that has no good backup, starting with the main cause."""
     checked = len(ledger.failed_backups)
     checked_all = not ledger.beyond_limit
     if checked and all(file.fault == "NO KEY" for file in ledger.failed_backups):

@@ -94,10 +94,9 @@ class BackupContent(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class FileKind:
-    """The detected format of a file, with a description for messages and advice if the file is unusable.
+    """The detected format of a file.
 
-    For a FRAMED file, `start` and `end` are the offsets of the payload. If `end` is None, the payload extends to the
-    end of the file.
+    For a FRAMED file, the payload is `data[start:end]`.
     """
 
     format: FileFormat
@@ -110,12 +109,10 @@ class FileKind:
 
     @property
     def is_database(self) -> bool:
-        """Whether the file is a database that can be examined, even if it is truncated."""
         return self.format in (FileFormat.SNAPSHOT, FileFormat.DATABASE, FileFormat.TRUNCATED_DATABASE)
 
     @property
     def is_encrypted(self) -> bool:
-        """Whether the file is encrypted with an unsupported tool or an unavailable key."""
         return self.content is BackupContent.ENCRYPTED
 
     @property
@@ -124,10 +121,7 @@ class FileKind:
 
 
 def detect_file_kind(*, head: bytes, tail: bytes, size_bytes: int) -> FileKind:
-    """Detect the format of a file from its first `HEAD_BYTES` and last `TAIL_BYTES`.
-
-    For a small file, `head` and `tail` can both be the entire file.
-    """
+    """Detect the format of a file from its first `HEAD_BYTES` and last `TAIL_BYTES`, which may overlap."""
     if not size_bytes:
         return _EMPTY
     if (part := _HTTP_PART.match(head)) is not None:
@@ -237,10 +231,7 @@ def _detect_database(head: bytes, size_bytes: int) -> FileKind | None:
 
 
 def _page_size(head: bytes) -> int | None:
-    """Return the page size, or None if there is no meta page.
-
-    Like bbolt (db.go), this function tries the second meta page if the first is damaged.
-    """
+    """Like bbolt (db.go), fall back to the second meta page if the first is damaged."""
     if head[_META_OFFSET : _META_OFFSET + 8] == _META_PREFIX and len(head) >= _META_OFFSET + 12:
         (page_size,) = struct.unpack_from("<I", head, _META_OFFSET + 8)
         return page_size if page_size in PAGE_SIZES else 4096
@@ -393,7 +384,6 @@ _JOB_OUTPUT = (
     r"(?i)\b(?:error|fatal|panic|failed|cannot|unable to|denied|refused|not found|no such|no space left|timed out"
     r"|deadline exceeded|snapshot saved)\b"
 )
-"""Messages that a backup job writes into the backup file if its output is redirected there."""
 
 
 def _detect_text(head: bytes) -> FileKind | None:
@@ -427,8 +417,5 @@ class InspectedFile:
 
     @property
     def is_restorable(self) -> bool:
-        """Whether `etcdutl snapshot restore` accepts the unpacked file.
-
-        The file must be intact, with a valid checksum and no padding.
-        """
+        """Whether `etcdutl snapshot restore` accepts the unpacked file."""
         return self.examination.is_intact and self.examination.trailer.present and not self.warnings

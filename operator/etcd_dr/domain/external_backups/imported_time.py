@@ -42,7 +42,6 @@ class ImportedTime:
 
 
 def check_taken_at(taken_at: datetime | None, *, now: datetime) -> None:
-    """Raise UsageError if `taken_at` is in the future by more than the tolerated clock skew."""
     if taken_at is not None and is_in_future(taken_at, now=now):
         raise UsageError(
             f"{taken_at:%Y-%m-%d %H:%M:%S} UTC is in the future according to this machine's clock "
@@ -58,10 +57,9 @@ def check_taken_at(taken_at: datetime | None, *, now: datetime) -> None:
 
 @dataclass(frozen=True, slots=True)
 class ImportTimeEvidence:
-    """The available evidence for the time at which an imported snapshot was taken.
+    """Evidence for when a snapshot was taken.
 
-    `option` is the time that the user specified, `database` is the time of the newest Lease or Event, and `modified_at`
-    is the file's modification time.
+    `option` is the user's value, and `database` is the time of the newest Lease or Event.
     """
 
     option: datetime | None
@@ -72,10 +70,9 @@ class ImportTimeEvidence:
 
 
 def determine_imported_time(evidence: ImportTimeEvidence, catalog: Catalog, *, now: datetime) -> ImportedTime:
-    """Determine when an imported snapshot was taken.
+    """Raises TimeUnknown if the evidence is insufficient or conflicting.
 
-    Raises TimeUnknown if the evidence is insufficient or conflicts with the revisions in the catalog. The caller must
-    add the error's subject and next step.
+    The caller must add the subject and next step.
     """
     name = evidence.name
     name_time = name.taken_at if name.taken_at is not None and name.taken_at <= now + MAX_DATE_ERROR else None
@@ -142,10 +139,7 @@ def _clamp_to_now(taken_at: datetime, origin: str, *warnings: str, now: datetime
 
 
 def _find_conflict(catalog: Catalog, revision: int, at: datetime, *, later: bool = False) -> Snapshot | None:
-    """Return the oldest snapshot that was taken at or before `at` but has a higher revision, or None.
-
-    If `later` is true, search for a snapshot that was taken after `at` but has a lower revision instead.
-    """
+    """Find an earlier snapshot with a higher revision or, with `later`, a later snapshot with a lower revision."""
     for snapshot in catalog.snapshots:
         if later:
             conflicts = snapshot.taken_at > at and snapshot.summary.revision < revision

@@ -52,7 +52,6 @@ _AGENT_TOKEN = re.compile(r"[a-z0-9]{6}\.[a-z0-9]{16}", re.ASCII)
 
 
 def file_token(name: str, size_bytes: int, modified_at: datetime) -> str:
-    """Return a short digest that identifies one version of a file. It is the suffix of the file's snapshot ID."""
     identity = f"{name}\0{size_bytes}\0{int(modified_at.timestamp())}"
     return hashlib.sha256(identity.encode()).hexdigest()[:12]
 
@@ -90,7 +89,6 @@ class BadFile(StoredRecord):
 
     @property
     def skip_reason(self) -> str:
-        """The category under which the file is counted if it is not a backup."""
         return skip_reason(self.name, BackupContent(self.content))
 
     @property
@@ -99,12 +97,10 @@ class BadFile(StoredRecord):
 
     @property
     def is_unreadable(self) -> bool:
-        """Whether reading the file failed for a reason that is unrelated to its content."""
         return self.code not in _CONTENT_ERROR_CODES
 
     @property
     def fault(self) -> str:
-        """A short label for the problem, used in tables and to group files."""
         if not self.size_bytes:
             return "EMPTY"
         if self.is_unreadable:
@@ -223,11 +219,9 @@ class ExternalBackupLedger(StoredRecord):
 
     @property
     def skipped(self) -> tuple[BadFile, ...]:
-        """The files that were inspected and are not backups, newest first."""
         return tuple(file for file in self.bad if file.is_classified and not file.is_backup)
 
     def failed_since(self, last_good_at: datetime | None) -> tuple[BadFile, ...]:
-        """Return the failed backups taken after `last_good_at`, newest first, or all of them if it is None."""
         return tuple(file for file in self.failed_backups if last_good_at is None or file.taken_at > last_good_at)
 
 
@@ -271,7 +265,6 @@ class _ClusterGroup:
 
 
 def _common_name_prefix(names: list[str]) -> str:
-    """Return the common prefix of the file names, without a trailing partial timestamp."""
     if len(names) == 1:
         return names[0]
     prefix = commonprefix(names)  # noqa: RUF071 - a character-wise prefix is intended

@@ -1,8 +1,4 @@
-"""Selects the files to read from a listing of external backups.
-
-Every listed file is either evaluated or counted as skipped. `BackupClassifier` decides whether a file that was read is
-a backup.
-"""
+"""Selects the external backups to read. Every listed file is either evaluated or counted as skipped."""
 
 from __future__ import annotations
 
@@ -57,10 +53,7 @@ class ListedBackupFile:
 
     @property
     def taken_at(self) -> datetime:
-        """The estimated time of the backup, from the file name or else from the modification time.
-
-        If the name contains only a date, as in `etcd-$(date +%F).db`, a modification time on that day is preferred.
-        """
+        """The estimated time of the backup, from the file name or else from the modification time."""
         parsed = parse_backup_name(self.name).with_utc_offset(self.utc_offset)
         if parsed.taken_at is None or parsed.taken_at > self.modified_at:
             return self.modified_at
@@ -76,14 +69,12 @@ class ListedBackupFile:
         return abs(now - self.modified_at) >= _SETTLE_TIME
 
     def to_record(self, store_url: str) -> ExternalBackupLocation:
-        """Return the reference to this file that is stored in a manifest."""
         return ExternalBackupLocation(
             store=store_url, name=self.name, size_bytes=self.size_bytes, modified_at=self.modified_at
         )
 
 
 def with_utc_offsets(files: Iterable[ListedBackupFile]) -> list[ListedBackupFile]:
-    """Return the files with `utc_offset` inferred from the other files in the same series."""
     result: list[ListedBackupFile] = []
     series: defaultdict[tuple[str, bool], list[tuple[datetime, ListedBackupFile]]] = defaultdict(list)
     for file in files:
@@ -129,11 +120,9 @@ class BackupScanPlan:
     """The number of files beyond the read limit that do not have an auxiliary name."""
 
     def without_first(self) -> BackupScanPlan:
-        """Return a copy without the first file of `to_read`."""
         return replace(self, to_read=self.to_read[1:])
 
     def with_replacement_for(self, skipped: ListedBackupFile) -> BackupScanPlan:
-        """Return a copy with the next older file added to `to_read` in place of a skipped file."""
         group = NameGroup.of(skipped.name)
         if not self.reserve.get(group):
             return self

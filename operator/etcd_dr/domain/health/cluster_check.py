@@ -19,12 +19,9 @@ from etcd_dr.domain.thresholds import Thresholds
 
 @dataclass(frozen=True)
 class ClusterCheck:
-    """The data collected by one health check, as input for the cluster rules.
+    """The input of the cluster rules.
 
-    `history` holds the earlier observations, oldest first. Rules that need `history` or `snapshots` report nothing
-    without them. `platform`, such as `talos` or `systemd`, selects the commands in hints, and is empty if no platform
-    is configured. `pods` describes the StatefulSet that runs the members.
-
+    `history` is ordered oldest first. `platform` selects the commands in hints, and is empty if it is not configured.
     The class does not use slots, because `cached_property` needs an instance dictionary.
     """
 
@@ -55,7 +52,6 @@ class ClusterCheck:
 
     @property
     def commands(self) -> Platform:
-        """The platform-specific commands to suggest in hints."""
         return get_platform(self.platform)
 
     @property
@@ -84,7 +80,6 @@ class ClusterCheck:
     def oldest_within(
         self, endpoint: EndpointObservation, window_seconds: float
     ) -> tuple[datetime, EndpointObservation] | None:
-        """Return the member's oldest observation within the time window and its timestamp, or None."""
         for taken_at, earlier in self.member_history.get(self.view.member_id(endpoint), ()):
             if (self.now - taken_at).total_seconds() <= window_seconds:
                 return taken_at, earlier

@@ -58,7 +58,6 @@ class HostsObservation(ControlPlaneObservation):
 
     @property
     def pods(self) -> StatefulSetReport | None:
-        """The report for the StatefulSet, or None if the nodes are not pods."""
         return next((node.pods for node in self.nodes if node.pods is not None), None)
 
     @property
@@ -66,7 +65,6 @@ class HostsObservation(ControlPlaneObservation):
         return get_platform(self.platform).has_kubelet
 
     def show_settings_command(self, node: NodeReport) -> str:
-        """Return a command that shows etcd's startup configuration when run on the node."""
         if node.settings_file:
             return f"cat {node.settings_file}"
         if self.has_kubelet:
@@ -74,7 +72,6 @@ class HostsObservation(ControlPlaneObservation):
         return f"systemctl cat {node.unit.name if node.unit else 'etcd'}"
 
     def member_of(self, node: NodeReport) -> Member | None:
-        """Return the node's member, matching first by stored member ID, then by peer URL and then by name."""
         stored_id = node.data.member_id if node.data is not None else None
         by_id = next((member for member in self.members if member.id == stored_id), None)
         if by_id is not None or node.etcd is None:
@@ -134,7 +131,6 @@ class TalosObservation(ControlPlaneObservation):
         return tuple(alarm for alarms in alarm_lists for alarm in alarms) if alarm_lists else None
 
     def node_of(self, member: Member) -> TalosReport | None:
-        """Return the node that runs a member, matching first by member ID and then by address."""
         for node in self.nodes:
             if node.status.value and node.status.value.member_id == member.id:
                 return node

@@ -140,7 +140,6 @@ _LEGACY_NAMES: Mapping[str, str] = {
 
 
 def legacy_code_for(finding: Finding) -> str | None:
-    """Return the finding's legacy code on Talos, or None if it has no legacy code."""
     name = _LEGACY_NAMES.get(finding.code)
     return _SINGLE_MEMBER_CODE if name == "etcd.no_tolerance" and finding.evidence.get("voters") == 1 else name
 
@@ -178,7 +177,6 @@ class DoctorReport:
 
     @property
     def platform(self) -> str:
-        """The platform name, such as `talos`, `static-pod` or `systemd`."""
         return self.observation.platform if isinstance(self.observation, HostsObservation) else "talos"
 
     @property
@@ -199,7 +197,6 @@ class DoctorReport:
 
     @property
     def summary(self) -> str:
-        """A one-line summary with the most severe finding and the number of reachable nodes."""
         nodes = self.observation.control_planes
         reachable = self.observation.reachable
         text = f"{len(reachable)} of {format_count(len(nodes), 'control plane node')} reachable"

@@ -222,13 +222,11 @@ FAULTS: Mapping[Cause, Fault] = {
 
 
 def describe_fault(cause: Cause, *, on_talos: bool = False, **facts: object) -> tuple[str, str]:
-    """Return the summary and next step that `doctor` shows for a fault, with `facts` filled in."""
     fault = FAULTS[cause]
     return fault.summary.format(**facts), fill_hint(fault.talos_next_step if on_talos else fault.next_step, facts)
 
 
 def fault_evidence(cause: Cause, **facts: object) -> FaultEvidence:
-    """Return the evidence that a recovery shows for a fault, with `facts` filled in."""
     return FaultEvidence(FAULTS[cause].evidence.format(**facts), cause)
 
 
@@ -246,33 +244,26 @@ def describe_data_damage(*, has_wal: bool, has_database: bool, unreadable: Seque
 
 
 def has_only_wal(data: DataState | None) -> bool:
-    """Return whether the database is missing but a readable WAL remains."""
     if data is None or data.has_deleted_open_files:
         return False
     return data.has_wal and data.database_bytes is None and data.cluster_id is not None
 
 
 def is_bare_mount_point(data: DataState) -> bool:
-    """Return whether the directory looks like the bare mount point of an unmounted data disk.
-
-    Such a directory is empty or contains a newly bootstrapped database.
-    """
+    """Return whether the directory looks like the mount point of an unmounted data disk."""
     return data.is_empty or (data.peek is not None and data.peek.revision <= _FIRST_REVISION)
 
 
 def is_disk_full(*, free_bytes: int | None, free_inodes: int | None) -> bool:
-    """Return whether the disk is full or nearly full. Unknown (None) values are ignored."""
     return (free_bytes is not None and free_bytes < _MIN_FREE_BYTES) or free_inodes == 0
 
 
 def stale_peer_urls(
     launch: LaunchConfig, data: DataState | None, *, listed: Sequence[str] | None, addresses: frozenset[str]
 ) -> tuple[str, ...]:
-    """Return a member's registered peer URLs if none of them can reach its node.
+    """Return a member's registered peer URLs if none of them can reach the node's IP `addresses`.
 
-    `listed` contains the URLs from the live member list. If it is None, the URLs in the member's database are used.
-    `addresses` contains the node's IP addresses. The result is empty if any URL might still work, such as a URL with a
-    hostname that could resolve to the node.
+    `listed` comes from the live member list. If it is None, the URLs in the member's database are used.
     """
     if listed is None and data is not None and data.peek is not None:
         listed = data.peek.peer_urls.get(data.member_id or 0)

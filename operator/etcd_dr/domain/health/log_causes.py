@@ -108,14 +108,12 @@ class LogCause(FindingCode):
     next_step: str
     """A hint template. It can contain placeholders for node commands, such as {flags} and {df}."""
     talos_next_step: str = ""
-    """The hint that replaces `next_step` on Talos, if any."""
     applies_while_running: bool = False
     """Whether the problem can affect a running member. If not, it is resolved once etcd serves clients."""
     min_matches: int = 1
     repeated_within: timedelta | None = timedelta(minutes=5)
     """The maximum interval between messages while the problem persists, or None if it is logged only once."""
     resolved_pattern: str = ""
-    """A pattern for messages that show that the problem is resolved."""
     ambiguous_pattern: str = ""
     """A pattern for ambiguous messages, which are ignored if the log has a more specific certificate error."""
     recovery_impact: RecoveryImpact | None = None
@@ -126,9 +124,7 @@ class LogCause(FindingCode):
     ) -> Sequence[str]:
         """Return the trailing log lines in which a match indicates a current problem.
 
-        A problem is resolved by a resolution message, by a successful start, or when its message stops recurring.
-        `read_at` is the node's time when the log was read. If it is None, timestamps are ignored. The age of a message
-        is measured from `read_at` if the process is running, and from the last log entry otherwise.
+        `read_at` is the node's time when the log was read. If it is None, timestamps are ignored.
         """
         if self.resolved_pattern:
             log = _after_last(re.compile(self.resolved_pattern, re.IGNORECASE), log)
@@ -147,7 +143,6 @@ class LogCause(FindingCode):
     def matching_lines(
         self, log: Sequence[str], *, read_at: datetime | None = None, is_running: bool = False
     ) -> list[str]:
-        """Return the relevant lines that match the pattern, or an empty list if there are fewer than `min_matches`."""
         log = self.relevant_lines(log, read_at=read_at, is_running=is_running)
         matches = list(filter(self.matches, log))
         if self.ambiguous_pattern and any(_CERTIFICATE_ERROR.search(line) for line in log):
@@ -620,17 +615,14 @@ IMAGE_PULL_FAILURE = LogCause(
 
 
 def since_last_start(log: Sequence[str]) -> Sequence[str]:
-    """Return the log lines after etcd's most recent start or deliberate shutdown."""
     return _after_last(_STARTED, log)
 
 
 def has_served(log: Sequence[str]) -> bool:
-    """Return whether etcd has served clients since its last start."""
     return any(SERVED.search(line) for line in since_last_start(log))
 
 
 def last_startup_error(log: Sequence[str]) -> str:
-    """Return the fatal error from etcd's last start, or an empty string if it served clients or logged no error."""
     if has_served(log):
         return ""
     return next(
@@ -639,17 +631,13 @@ def last_startup_error(log: Sequence[str]) -> str:
 
 
 def _after_last(pattern: re.Pattern[str], log: Sequence[str]) -> Sequence[str]:
-    """Return the lines after the last match of `pattern`, or all lines if there is no match."""
     indexes = [index for index, line in enumerate(log) if pattern.search(line)]
     return log[indexes[-1] + 1 :] if indexes else log
 
 
 @dataclass(frozen=True, slots=True)
 class LogFinding:
-    """A log line that matches a known problem.
-
-    `is_database_damage` distinguishes damage to the database from damage to other files, such as the WAL.
-    """
+    """A log line that matches a known problem."""
 
     line: str
     meaning: str
@@ -667,10 +655,7 @@ _RECOVERY_CAUSES = tuple(
 def analyze_log(
     log_tail: Sequence[str], *, read_at: datetime | None = None, is_running: bool = False
 ) -> tuple[LogFinding, ...]:
-    """Return the log findings that are relevant to a recovery, newest first.
-
-    See `LogCause.relevant_lines` for `read_at` and `is_running`.
-    """
+    """Return the log findings that are relevant to a recovery, newest first."""
     log = since_last_start(log_tail)
     findings_by_index: dict[int, LogFinding] = {}
     # Iterate in reverse, so that the first cause in the table wins if a line matches several.
@@ -686,11 +671,7 @@ def analyze_log(
 
 
 def format_log_excerpt(log_tail: Sequence[str]) -> str:
-    """Return a log excerpt to append to an error message.
-
-    The excerpt shows the lines that match known problems. If there are no matches, it shows the start of the last
-    crash, or else the last few lines.
-    """
+    """Return the most informative log lines, to append to an error message."""
     matches = [finding.line for finding in analyze_log(log_tail)][:_MAX_MATCHED_LINES]
     crash_index = next(
         (index for index in reversed(range(len(log_tail))) if _CRASH.match(log_tail[index])), len(log_tail)
@@ -701,7 +682,6 @@ def format_log_excerpt(log_tail: Sequence[str]) -> str:
 
 
 def find_damage(findings: Sequence[LogFinding]) -> LogFinding | None:
-    """Return the first finding that reports damaged data, or None."""
     return next((finding for finding in findings if finding.is_damage), None)
 
 
@@ -710,10 +690,8 @@ def find_removal(findings: Sequence[LogFinding]) -> LogFinding | None:
 
 
 def find_informational(findings: Sequence[LogFinding]) -> tuple[LogFinding, ...]:
-    """Return the findings that are shown to the user but do not affect recovery planning."""
     return tuple(finding for finding in findings if not (finding.is_damage or finding.is_removed or finding.cause))
 
 
 def find_cause(findings: Sequence[LogFinding]) -> LogFinding | None:
-    """Return the first finding that identifies a fixable cause, or None."""
     return next((finding for finding in findings if finding.cause), None)

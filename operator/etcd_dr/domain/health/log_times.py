@@ -19,10 +19,7 @@ def _parse_utc(text: str) -> datetime:
 
 
 def _parse_klog_time(match: re.Match[str], read_at: datetime) -> datetime:
-    """Parse a klog timestamp, such as `E1222 00:11:40.123456`, which has no year or time zone.
-
-    Assumes UTC and the most recent year in which the time is not in the future, allowing for clock skew.
-    """
+    """Parse a klog timestamp, which has no year or time zone. Assumes UTC and the most recent possible year."""
     month = int(match[1])
     day = int(match[2])
     clock = match[3]
@@ -61,10 +58,7 @@ _FORMATS: tuple[tuple[re.Pattern[str], Callable[[re.Match[str], datetime], datet
 
 
 def parse_log_time(line: str, *, read_at: datetime) -> datetime | None:
-    """Return the timestamp of a log line, or None if it has no valid timestamp.
-
-    `read_at` is the node's time when the log was read. It is used to infer a missing year.
-    """
+    """Return a log line's timestamp, if any. A missing year is inferred from `read_at`, the node's time."""
     for pattern, parse in _FORMATS:
         if match := pattern.search(line):
             try:
@@ -92,5 +86,4 @@ def lines_since(log: Sequence[str], cutoff: datetime, *, read_at: datetime) -> S
 
 
 def last_log_time(log: Sequence[str], *, read_at: datetime) -> datetime | None:
-    """Return the last timestamp in the log, or None if no line has a timestamp."""
     return next((time for line in reversed(log) if (time := parse_log_time(line, read_at=read_at)) is not None), None)

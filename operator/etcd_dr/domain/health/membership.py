@@ -66,10 +66,7 @@ def membership_advice(
     version: EtcdVersion | None,
     platform: Platform = _GENERIC_PLATFORM,
 ) -> tuple[MembershipAdvice, ...]:
-    """Return advice for each kind of incorrect membership record in a database.
-
-    `owner` is the member that the database belongs to. If its `version` is None, etcd 3.5 is assumed.
-    """
+    """Return advice for the incorrect records in the database of member `owner`. An unknown version counts as 3.5."""
     members = tuple(misrecorded)
     minor = version.major_minor if version is not None else (3, 5)
     remedies = (

@@ -1,7 +1,6 @@
-"""The result of a health check: the quorum status, the state of each member, and the findings.
+"""The result of a health check.
 
-The rules in `domain/health/findings` produce the findings, and `ClusterView` matches endpoints to members. A report has
-the severity of its worst finding, and its exit status follows the Nagios plugin convention.
+A report has the severity of its worst finding, and its exit status follows the Nagios plugin convention.
 """
 
 from __future__ import annotations
@@ -33,11 +32,7 @@ _QUORUM_LABELS = {
 
 
 def merge_similar_findings(findings: Iterable[Finding]) -> tuple[Finding, ...]:
-    """Return the findings in order, merging those that report the same problem on several members.
-
-    Connection failures are merged even if their text differs in the host. The merged finding uses the placeholder
-    `HOST` instead.
-    """
+    """Merge findings that report the same problem on several members, replacing differing hosts with `HOST`."""
     groups: dict[tuple[str, ...], list[tuple[Finding, str]]] = {}
     for finding in findings:
         host = _host_of(finding)
@@ -49,7 +44,6 @@ def merge_similar_findings(findings: Iterable[Finding]) -> tuple[Finding, ...]:
 
 
 def _host_of(finding: Finding) -> str:
-    """Return the host in a finding's endpoint, or in its ssh destination such as `ssh admin@10.0.0.1`."""
     location = str(finding.evidence.get("place", ""))
     if location.startswith("ssh "):
         return location.removeprefix("ssh ").rpartition("@")[2]
@@ -57,7 +51,6 @@ def _host_of(finding: Finding) -> str:
 
 
 def _mask_host(finding: Finding, host: str) -> tuple[str, str]:
-    """Return the summary and the next step. For a failed connection, `HOST` replaces the host in both."""
     if finding.evidence.keys() & {"error_code", "place"}:
         return mask_host(finding.summary, host), mask_host(finding.next_step, host)
     return finding.summary, finding.next_step
@@ -87,7 +80,6 @@ def _merge_findings(group: Sequence[tuple[Finding, str]]) -> Finding:
 
 
 def data_loss_first(findings: Iterable[Finding]) -> tuple[Finding, ...]:
-    """Return the findings with those about data loss first, and otherwise in the same order."""
     return tuple(sorted(findings, key=lambda finding: not finding.is_data_loss))
 
 
@@ -110,8 +102,7 @@ class MemberRole(StrEnum):
 class MemberHealth:
     """The observed state of one member.
 
-    Unknown values are None. `revision_lag` counts revisions, and `applied_lag` counts raft entries. If the member is
-    unreachable, `failure` contains the reason.
+    Unknown values are None. `revision_lag` counts revisions, and `applied_lag` counts Raft entries.
     """
 
     label: str
@@ -173,7 +164,6 @@ def quota_bytes(endpoint: EndpointObservation) -> int | None:
 
 
 def member_rows(observation: Observation, view: ClusterView) -> tuple[MemberHealth, ...]:
-    """Return one row per listed member, sorted by name, followed by rows for unlisted endpoints."""
     newest = max((status for _, status in view.statuses), key=lambda status: status.revision, default=None)
     alarms = alarm_kinds(view)
     listed = {row.member.id for row in view.listed}
@@ -266,7 +256,6 @@ def _unreachable_row(label: str, role: MemberRole, attempt: EndpointObservation 
 def _earliest_certificate_expiry(
     observation: Observation, member_id: int | None, endpoint: EndpointObservation | None
 ) -> datetime | None:
-    """Return the earliest expiry time among the member's server and peer certificates."""
     certificates = [peer.certificate.value for peer in observation.peer_certificates if peer.member_id == member_id]
     if endpoint is not None:
         certificates.append(endpoint.http.certificate.value)
@@ -286,7 +275,6 @@ class HealthReport:
     findings: tuple[Finding, ...]
     certificates: tuple[Certificate, ...] = ()
     defragmented: tuple[Defragmentation, ...] = ()
-    """The most recent defragmentation of each member, as recorded in the store."""
 
     @property
     def severity(self) -> Severity:
@@ -298,19 +286,16 @@ class HealthReport:
 
     @property
     def is_unreachable(self) -> bool:
-        """Whether no member responded, in which case further requests are likely to time out."""
         return not any(member.is_reachable for member in self.members)
 
     def by_code(self, code: str) -> tuple[Finding, ...]:
-        """Return the findings that have the given code."""
         return tuple(finding for finding in self.findings if finding.code == code)
 
     @property
     def summary(self) -> str:
-        """A one-line summary, used as the report's headline, as the Nagios status line and in logs.
+        """A one-line summary of the report.
 
-        Data loss comes first, then a quorum problem, then other findings. A healthy quorum comes last. It is omitted
-        after data loss, because an empty cluster has quorum too.
+        After data loss, a healthy quorum is not mentioned, because an empty cluster has quorum too.
         """
         problems = [
             finding
@@ -335,7 +320,6 @@ class HealthReport:
         return f"{_QUORUM_LABELS[self.quorum.verdict]} ({self.quorum.reason})"
 
     def log_fields(self) -> dict[str, str | int | float | bool | None]:
-        """Return the structured log fields that summarize this health check."""
         reachable = [member for member in self.members if member.is_reachable]
         return {
             "cluster": self.cluster,

@@ -36,45 +36,35 @@ class SnapshotFacts:
     catalog: Catalog = _EMPTY_CATALOG
     failure: Failure | None = None
     marker: ClusterMarker | None = None
-    """The record that lists the etcd clusters that own the store prefix."""
     marker_failure: Failure | None = None
     interval: timedelta | None = None
     """The longest interval between scheduled snapshots, or None if there is no schedule."""
     thresholds: Thresholds = field(default_factory=Thresholds)
     drill_max_age: timedelta | None = None
-    """The maximum age of the last successful drill, or None if no limit is configured."""
     objectives: ObjectivesReport | None = None
     """The status of the recovery objectives, or None if unknown. It can be set even if the store is unreachable."""
     mass_deletion: MassDeletion | None = None
     """The unacknowledged mass deletion, if any."""
     keys_failure: Failure | None = None
-    """The error from the last attempt to count the cluster's keys, if any."""
     uses_external_backups: bool = False
-    """Whether an external backup tool takes the snapshots."""
     external_backups: ExternalBackupLedger | None = None
     """The state of the external backup files, or None if they have not been scanned yet."""
     changes: ChangeLogStatus | None = None
     """The state of the change log, or None if it is not recorded. It can be set even if the store is unreachable."""
     can_enable_change_log: bool = False
-    """Whether the change log is disabled but could be enabled for this cluster."""
     defragmentations: tuple[Defragmentation, ...] = ()
-    """The last defragmentation of each member."""
     lifecycle_problems: tuple[LifecycleProblem, ...] = ()
-    """Conflicts between the bucket's lifecycle rules and the retention policy."""
 
     @property
     def newest(self) -> Manifest | None:
-        """The manifest of the newest snapshot, whether or not it is verified."""
         return self.catalog.newest.manifest if self.catalog.newest else None
 
     @property
     def newest_verified_taken_at(self) -> datetime | None:
-        """The time at which the newest verified snapshot was taken."""
         return self.catalog.newest_verified.taken_at if self.catalog.newest_verified else None
 
     @property
     def expected_since(self) -> datetime | None:
-        """The time since which snapshots have been expected, or None if unknown."""
         if self.marker is not None:
             return self.marker.created_at
         return self.external_backups.looking_since if self.external_backups is not None else None

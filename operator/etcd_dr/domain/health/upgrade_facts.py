@@ -1,4 +1,4 @@
-"""The input of the upgrade rules: the current and target versions, and each member's files and settings.
+"""The input of the upgrade rules.
 
 Anything that could not be inspected is recorded too, so that an incomplete check is never reported as safe.
 """
@@ -24,7 +24,6 @@ from etcd_dr.domain.stored_membership import MisrecordedMember
 
 SETTINGS = "settings"
 STARTUP_SOURCES = (*FILES, SETTINGS)
-"""The sources that etcd reads at startup."""
 PROGRAM_LABEL_PREFIX = "program-before-upgrade/"
 """The prefix of the snapshot labels that record each node's etcd binary or image before an upgrade."""
 DATABASE_MEMBERSHIP_SINCE: MinorVersion = (3, 6)
@@ -35,10 +34,8 @@ DATABASE_MEMBERSHIP_SINCE: MinorVersion = (3, 6)
 class MemberUpgradeFacts:
     """The information collected about one member before an upgrade.
 
-    - `member_id` is None for a file that cannot be attributed to a member.
-    - `running` is the version that the member reports, and `program` is its image or binary.
-    - `uninspected` maps each source that could not be inspected to the reason.
-    - `node` is the node's configured name or address. It is empty if no node was reached.
+    `member_id` is None for a file that cannot be attributed to a member. `program` is the member's image or binary.
+    `uninspected` maps each unread source to the reason.
     """
 
     label: str
@@ -61,7 +58,6 @@ class MemberUpgradeFacts:
         return [source for source, reason in self.errors_by_source.items() if not reason]
 
     def with_database(self, database: DatabasePeek) -> MemberUpgradeFacts:
-        """Return a copy with the given database metadata, clearing any earlier error from reading the database."""
         records = self.records or MemberRecords(self.member_id)
         read_errors = {source: reason for source, reason in records.read_errors.items() if source != DATABASE}
         uninspected = {source: reason for source, reason in self.uninspected.items() if source != DATABASE}
@@ -88,7 +84,6 @@ class RollbackSnapshot:
 
     @classmethod
     def of(cls, snapshot: Snapshot) -> RollbackSnapshot | None:
-        """Return the rollback details of a snapshot, or None if its etcd version is unknown."""
         manifest = snapshot.manifest
         version = EtcdVersion.parse(manifest.source.etcd_version or "")
         if version is None:
@@ -120,9 +115,9 @@ def find_rollback_snapshot(catalog: Catalog, *, minor: MinorVersion | None) -> R
 
 
 def live_members(cluster: ClusterCheck, running: EtcdVersion) -> tuple[Member, ...] | None:
-    """Return the live member list for comparison with the databases, or None if it is unavailable.
+    """Return the live member list, if available.
 
-    Also returns None for etcd 3.6 and later, because their member list comes from the database itself.
+    Returns None for etcd 3.6 and later, because their list comes from the database that it would be compared with.
     """
     member_list = cluster.view.reported_members
     return member_list.members if member_list is not None and running.major_minor < DATABASE_MEMBERSHIP_SINCE else None
@@ -132,11 +127,8 @@ def live_members(cluster: ClusterCheck, running: EtcdVersion) -> tuple[Member, .
 class UpgradeFacts:
     """The information collected about a cluster before an upgrade.
 
-    - `running` is the lowest member version, or the version that wrote the inspected file. Its patch number is
-      meaningful only if `is_patch_known` is true.
-    - `requested_version` is the value of --to.
-    - `cluster` is None if no member was queried.
-    - `skipped_checks` maps each cluster-wide check that could not run to the reason.
+    `running` is the lowest member version, or the version that wrote the inspected file. Its patch number is meaningful
+    only if `is_patch_known` is true. `cluster` is None if no member was queried.
     """
 
     target: UpgradeTarget
@@ -152,16 +144,13 @@ class UpgradeFacts:
 
     @property
     def minors(self) -> tuple[MinorVersion, ...]:
-        """The new minor versions up to and including the target. Empty for a patch upgrade."""
         return minors_between(self.running.major_minor, self.target.minor)
 
     @property
     def running_label(self) -> str:
-        """The current version for display, without the patch number if that is unknown."""
         return str(self.running) if self.is_patch_known else format_minor(self.running.major_minor)
 
     def reaches(self, *minor: int) -> bool:
-        """Return whether the upgrade moves from an earlier minor version to this version or a later one."""
         return minor in self.minors
 
     @property
@@ -175,7 +164,7 @@ class UpgradeFacts:
 
     @cached_property
     def misrecorded(self) -> Sequence[tuple[MemberUpgradeFacts, tuple[MisrecordedMember, ...]]]:
-        """The members whose databases have incorrect membership records, each paired with those records.
+        """The incorrect membership records in each member's database.
 
         A member that responds is part of the cluster, so it is never reported as removed.
         """

@@ -58,7 +58,6 @@ def _next_step(cluster: ClusterCheck, due_ids: Container[int]) -> str:
 
 
 def _full_members(cluster: ClusterCheck, due_ids: Container[int]) -> list[str]:
-    """Return the members that are known to remain at their quota after the planned defragmentations."""
     members = []
     for endpoint, status in cluster.view.statuses:
         quota = quota_bytes(endpoint) or cluster.thresholds.assumed_quota_bytes

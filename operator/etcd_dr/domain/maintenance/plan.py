@@ -3,13 +3,11 @@
 A member cannot serve requests during defragmentation. All voting members must therefore be reachable and up to date,
 and the others must be able to keep quorum. The leader is defragmented last.
 
-Automatic defragmentation uses `needs_defragmentation`, as the `db.fragmented` finding does, and is rate limited:
+Automatic defragmentation is rate limited:
 
 - A member is defragmented at most once a day, unless the NOSPACE alarm is blocking writes.
 - After a failure, no member is defragmented for one day.
 - If the last run freed little space, the member is skipped until much more space is reclaimable.
-
-The defragmentation workflow gathers the free disk space and checks for concurrent operations.
 """
 
 from __future__ import annotations
@@ -126,9 +124,9 @@ class DefragmentationPlan:
 def plan_defragmentation(
     cluster: ClusterCheck, record: MaintenanceRecord, *, when_needed: bool, finished: Container[int] = ()
 ) -> DefragmentationPlan:
-    """Plan the defragmentation of all voting members whose IDs are not in `finished`.
+    """Plan the defragmentation of the voting members.
 
-    If `when_needed` is set, only fragmented members are included, and the rate limits apply.
+    `when_needed` applies the fragmentation threshold and rate limits.
     """
     members = []
     for row in cluster.view.listed:
@@ -199,7 +197,6 @@ def liveness_probe_blocker(
 
 
 def _direct_endpoint(cluster: ClusterCheck, row: ListedMember) -> str:
-    """Return a URL at which the member responded directly, preferably an advertised one, or an empty string."""
     urls = [
         endpoint.endpoint
         for endpoint in cluster.observation.endpoints

@@ -36,11 +36,10 @@ _ALARM_TEXT = re.compile(r"memberID:\s*(\d+)\s+alarm:\s*(\w+)")
 def group_unreachable_endpoints(
     members: Sequence[Member], unreachable: Sequence[EndpointObservation], *, reachable_ids: Collection[int]
 ) -> dict[int, tuple[EndpointObservation, ...]]:
-    """Group unreachable endpoints by member ID, preserving their order.
+    """Group unreachable endpoints by member ID.
 
-    An endpoint belongs to the member that advertises its host and port. An unadvertised endpoint is assigned only if it
-    is an alias of exactly one unreachable member, so that the outage is reported once. Aliases are never inferred for
-    reachable members.
+    An unadvertised endpoint is assigned only if it is an alias of exactly one unreachable member, so that the outage is
+    reported once.
     """
     by_member = {}
     for member in members:
@@ -95,10 +94,9 @@ def _addresses(endpoint: EndpointObservation) -> set[HostPort]:
 
 @dataclass(frozen=True, slots=True)
 class ListedMember:
-    """An entry in the member list, with its responding endpoint and its failed endpoints.
+    """An entry in the member list, with its endpoints.
 
-    `is_loopback_only` is true if the member advertises the same loopback address as other members, as on k0s. Such a
-    member is reachable only from its own machine.
+    `is_loopback_only` is true if it advertises the same loopback address as other members, as on k0s.
     """
 
     member: Member
@@ -116,7 +114,6 @@ class ListedMember:
 
     @property
     def rejects_client(self) -> bool:
-        """Whether the member is running but rejects this client. It may still be participating in the cluster."""
         return self.observation is None and any(rejects_client(endpoint) for endpoint in self.failed_endpoints)
 
     @property
@@ -156,11 +153,7 @@ class ClusterView:
         expected_cluster_ids: Iterable[int] = (),
         misrecorded: Iterable[MisrecordedMember] = (),
     ) -> ClusterView:
-        """Build the view from an observation.
-
-        `expected_cluster_ids` are the IDs in the store's marker. `misrecorded` contains the membership errors that were
-        detected in databases.
-        """
+        """Build the view. `expected_cluster_ids` are the IDs in the store's marker."""
         votes = _collect_votes(observation, misrecorded)
         responded = [
             _with_corrected_role(endpoint, votes)
@@ -204,33 +197,27 @@ class ClusterView:
         )
 
     def member_id(self, endpoint: EndpointObservation) -> int:
-        """Return the ID of the member that responded at an endpoint."""
         return status_of(endpoint).member_id
 
     def label(self, member_id: int) -> str:
-        """Return the member's name, or its hexadecimal ID if the name is unknown."""
         member = self.members.by_id(member_id) if self.members else None
         return member.label if member else format_etcd_id(member_id)
 
     def label_of(self, endpoint: EndpointObservation) -> str:
-        """Return the name of the member at an endpoint, or the endpoint's URL if it did not respond."""
         status = endpoint.latest_status
         return self.label(status.member_id) if status else endpoint.endpoint
 
     @property
     def statuses(self) -> tuple[tuple[EndpointObservation, MemberStatus], ...]:
-        """The (endpoint, status) pair of each reachable member."""
         return tuple((endpoint, status_of(endpoint)) for endpoint in self.reachable)
 
     @property
     def lowest_version(self) -> EtcdVersion | None:
-        """The lowest etcd version among the reachable members, or None if no member reported a version."""
         versions = (EtcdVersion.parse(status.version) for _, status in self.statuses)
         return min(filter(None, versions), default=None)
 
     @property
     def unlisted_unreachable(self) -> tuple[EndpointObservation, ...]:
-        """The unreachable endpoints that do not belong to any listed member."""
         matched_urls = {endpoint.endpoint for row in self.listed for endpoint in row.failed_endpoints}
         return tuple(endpoint for endpoint in self.unreachable if endpoint.endpoint not in matched_urls)
 
@@ -292,13 +279,11 @@ def is_leaderless(endpoint: EndpointObservation) -> bool:
 
 
 def rejects_client(endpoint: EndpointObservation) -> bool:
-    """Return whether the member is running but rejects this client for a reason other than a missing leader."""
     failure = endpoint.status.failure
     return failure is not None and failure.is_refusal and not is_leaderless(endpoint)
 
 
 def status_of(endpoint: EndpointObservation) -> MemberStatus:
-    """Return the endpoint's latest status. Raises ValueError if it did not respond."""
     status = endpoint.latest_status
     if status is None:
         raise ValueError(f"{endpoint.endpoint} did not respond")
@@ -370,9 +355,9 @@ def _build_listed_members(
 
 
 def active_alarms(view: ClusterView) -> dict[Alarm, tuple[str, ...]]:
-    """Return each active alarm with the endpoints that reported it, sorted by kind and member ID.
+    """Return each active alarm with the endpoints that reported it.
 
-    Listing alarms requires quorum, so alarms are also parsed from the members' status responses.
+    Listing alarms requires quorum, so they are also parsed from status responses.
     """
     endpoints: dict[Alarm, list[str]] = {}
     for endpoint, status in view.statuses:
@@ -393,7 +378,6 @@ def listed_alarms(view: ClusterView) -> tuple[Alarm, ...] | None:
 
 
 def alarm_kinds(view: ClusterView) -> dict[int, tuple[str, ...]]:
-    """Return the kinds of active alarms, keyed by member ID."""
     kinds: dict[int, tuple[str, ...]] = {}
     for alarm in active_alarms(view):
         kinds[alarm.member_id] = (*kinds.get(alarm.member_id, ()), alarm.kind)
@@ -401,11 +385,7 @@ def alarm_kinds(view: ClusterView) -> dict[int, tuple[str, ...]]:
 
 
 def local_faults(observation: Observation) -> Mapping[str, Failure]:
-    """Return the failures caused by client-side problems, keyed by endpoint.
-
-    These failures do not indicate unhealthy members. They include unusable local files, no access to the pods through
-    the Kubernetes API, and a client certificate that has expired or is not yet valid.
-    """
+    """Return the client-side failures by endpoint. They do not indicate unhealthy members."""
     client_certificates = [
         certificate
         for certificate in observation.local_certificates.value or ()

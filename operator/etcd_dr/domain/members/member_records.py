@@ -37,7 +37,6 @@ DATABASE = "database"
 RAFT_SNAPSHOT = "raft snapshot"
 LOG = "log"
 FILES = (DATABASE, RAFT_SNAPSHOT, LOG)
-"""The names that reports use for a member's files."""
 _WAL_NAME = re.compile(r"[0-9a-f]{16}-([0-9a-f]{16})\.wal")
 _METHODS = frozenset({b"GET", b"HEAD", b"QGET", b"PUT", b"POST", b"DELETE", b"SYNC"})
 _INTERNAL_PATH = re.compile(rb"/0/(version|members/[0-9a-f]{1,16}/attributes)")
@@ -104,15 +103,11 @@ class MemberRecords:
 
     @property
     def database_members(self) -> tuple[Member, ...]:
-        """The member list in the database. Empty if the database was not read."""
         return self.database.members if self.database is not None else ()
 
     @property
     def stored_members(self) -> StoredMembers | None:
-        """The membership stored on disk, or None if the database was not read.
-
-        If the database has no valid Raft configuration, the configuration in the newest Raft snapshot is used.
-        """
+        """The membership in the database, with the newest Raft snapshot as a fallback for the Raft configuration."""
         if self.database is None or not self.database.members:
             return None
         members = self.database.members
@@ -140,20 +135,12 @@ class MemberRecords:
 
 
 def wal_files_after(names: Sequence[str], index: int) -> tuple[str, ...]:
-    """Return the sorted names of the WAL files that may contain entries after `index`.
-
-    Each filename contains the index of the file's first entry.
-    """
     first_indexes = {name: int(match[1], 16) for name in sorted(names) if (match := _WAL_NAME.fullmatch(name))}
     earlier = [name for name, start in first_indexes.items() if start <= index]
     return tuple(name for name in first_indexes if not earlier or name >= earlier[-1])
 
 
 def read_raft_snapshot(raw: bytes) -> RaftSnapshot:
-    """Parse the contents of a `member/snap/*.snap` file.
-
-    Raises RaftSnapshotUnreadable if the file is malformed or its checksum does not match.
-    """
     from crc32c import crc32c  # noqa: PLC0415 - crc32c is slow to import, and most commands do not need it
 
     try:
@@ -185,7 +172,6 @@ def _parse_conf_state(raw: bytes) -> tuple[frozenset[int], frozenset[int]]:
 
 
 def _parse_v2_store(raw: bytes) -> tuple[frozenset[int] | None, tuple[str, ...]]:
-    """Return the member IDs and the first few user data paths in a serialized v2 store."""
     if not raw:
         return None, ()
     try:
@@ -213,7 +199,6 @@ def _user_paths(root: Mapping[str, Any]) -> Iterator[str]:
 
 
 def v2_requests(raw: bytes, wal_file: ParsedWalFile, *, after_index: int) -> Iterator[V2Request]:
-    """Yield the v2 requests in a WAL file whose index is greater than `after_index`, in order."""
     for index, start, end in wal_file.entries:
         if index > after_index and 0 <= start < end and raw[start] in _FIRST_BYTES:
             request = _parse_v2_request(raw, start, end, index=index)

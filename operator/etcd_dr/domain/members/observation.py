@@ -1,11 +1,10 @@
 """The immutable, raw results of a health check.
 
 A check must continue when a member is down, so every probe returns a `ProbeResult` instead of raising. Rules must
-handle successful, failed and skipped probes. `ClusterView` maps endpoints to members, and domain/health/findings
-interprets the results.
+handle successful, failed and skipped probes.
 
 Times are timezone-aware UTC, and durations are in seconds. Counters and histograms are cumulative since the process
-started, so recent activity is the difference between two readings.
+started.
 """
 
 from __future__ import annotations
@@ -46,7 +45,6 @@ class ProbeResult(Generic[T]):
 
     @property
     def failure_code(self) -> str:
-        """The error code, or an empty string if the probe did not fail."""
         return self.failure.code if self.failure else ""
 
 
@@ -67,10 +65,9 @@ class ClockReading:
     def between(
         cls, remote_time: float, *, requested_at: float, responded_at: float, unit_seconds: float = 0.0
     ) -> ClockReading:
-        """Estimate the clock offset from a remote time and the local times of the request and response.
+        """Estimate the clock offset from times in Unix seconds.
 
-        All times are Unix seconds. `unit_seconds` is the precision that the remote time is truncated to, such as 1 for
-        `date +%s` and the HTTP Date header.
+        `unit_seconds` is the precision that the remote time is truncated to.
         """
         half_round_trip = (responded_at - requested_at) / 2
         half_unit = unit_seconds / 2
@@ -78,17 +75,14 @@ class ClockReading:
 
     @property
     def min_skew_seconds(self) -> float:
-        """The minimum clock skew after allowing for the margin of error."""
         return max(0.0, abs(self.offset_seconds) - self.resolution_seconds)
 
 
 def to_remote_time(reading: ClockReading | None, local_time: datetime) -> datetime:
-    """Convert a local time to the remote clock's time. Without a reading, assume that the clocks agree."""
     return local_time + timedelta(seconds=reading.offset_seconds) if reading is not None else local_time
 
 
 def confirmed_skew_seconds(readings: Collection[ClockReading]) -> float:
-    """Return the largest skew between any two clocks, in seconds, after allowing for the margins of error."""
     if not readings:
         return 0.0
     highest = max(reading.offset_seconds - reading.resolution_seconds for reading in readings)
@@ -134,14 +128,10 @@ class Certificate:
         return self.not_after - self.not_before
 
     def remaining(self, at: datetime) -> timedelta:
-        """Return the time until expiration, which is negative if the certificate has expired."""
         return self.not_after - at
 
     def is_signed_by(self, authority: Certificate) -> bool:
-        """Return whether `authority` matches this certificate's issuer, without verifying the signature.
-
-        Key identifiers are compared if both are present. Otherwise, names are compared.
-        """
+        """Return whether `authority` matches this certificate's issuer, without verifying the signature."""
         if self.issuer_key_id and authority.key_id:
             return self.issuer_key_id == authority.key_id
         return self.issuer == authority.subject
@@ -164,10 +154,7 @@ class Histogram:
         return self if any(count < 0 for _, count in deltas) else Histogram(deltas)
 
     def quantile(self, fraction: float) -> float | None:
-        """Return the upper bound of the bucket that contains the quantile, or None if the histogram is empty.
-
-        If the quantile is in the infinite bucket, the highest finite bound is returned.
-        """
+        """Return the upper bound of the quantile's bucket, limited to the highest finite bound."""
         if self.count <= 0:
             return None
         rank = fraction * self.count
@@ -180,9 +167,8 @@ class Histogram:
 class MemberMetrics:
     """The values scraped from one member's /metrics endpoint.
 
-    A field is None or empty if the member does not export the metric. `process_started_at` is in Unix seconds.
-    `active_peers` and `peer_round_trip` are keyed by member ID, and a peer is active if the member has a stream to it.
-    `learner_promote_failures` is keyed by reason. `open_snapshot_streams` includes the streams of all clients.
+    A field is None or empty if the metric is not exported. `process_started_at` is in Unix seconds. Peers are keyed by
+    member ID. `open_snapshot_streams` includes the streams of all clients.
     """
 
     member_id: int | None = None
@@ -221,8 +207,6 @@ class HttpHealth:
 
 @dataclass(frozen=True, slots=True)
 class HttpChecks:
-    """The result of /livez or /readyz, with the names of the failed checks."""
-
     is_passed: bool
     failed: tuple[str, ...] = ()
 
@@ -268,10 +252,10 @@ class EndpointObservation:
     addresses: tuple[str, ...] = ()
 
     def without_other_members(self) -> EndpointObservation:
-        """Return a copy without the responses that came from a different member than the first status.
+        """Drop the responses that came from a different member than the first status.
 
-        A load-balanced URL can reach a different member on each connection. The IDs of those members are added to
-        `other_members`. The certificate is kept, because it belongs to the URL.
+        A load-balanced URL can reach a different member on each connection. The certificate is kept, because it belongs
+        to the URL.
         """
         first = self.status.value
         second = self.status_again.value
@@ -297,7 +281,6 @@ class EndpointObservation:
 
     @property
     def is_proxy(self) -> bool:
-        """Whether the endpoint is etcd's gRPC proxy, which selects a member for each request."""
         return self.status.value is not None and self.status.value.via_proxy
 
     @property
@@ -354,7 +337,6 @@ class Observation:
     local_certificates: ProbeResult[tuple[Certificate, ...]] = NOT_PROBED
 
     def for_history(self) -> Observation:
-        """Return a copy for comparison with later checks, without the peer and local certificates."""
         return replace(self, peer_certificates=(), local_certificates=NOT_PROBED)
 
 
@@ -370,8 +352,6 @@ class NodeReadiness:
 
 @dataclass(frozen=True, slots=True)
 class SigningRequest:
-    """A pending certificate signing request."""
-
     name: str
     signer: str
     requester: str
@@ -380,7 +360,5 @@ class SigningRequest:
 
 @dataclass(frozen=True, slots=True)
 class KubernetesStatus:
-    """The readiness of all Kubernetes nodes, and the pending certificate signing requests."""
-
     nodes: tuple[NodeReadiness, ...] = ()
     requests: tuple[SigningRequest, ...] = ()

@@ -72,14 +72,11 @@ class QuorumCounts:
     """The member and response counts that determine the quorum verdict."""
 
     voters: int | None
-    """The number of voting members, or None if the member list is unknown."""
     responding: int
-    """The number of voting members that returned a status."""
     agreeing: int
     """The number of responding voting members that have a leader and did not fail a linearizable read."""
     reads_attempted: int
     reads_confirmed: int
-    """The number of linearizable reads that confirmed quorum, by succeeding or by being denied."""
     leader_group_size: int
     """The size of the largest group that consists of a responding leader and the voting members that follow it."""
     any_responded: bool
@@ -89,7 +86,6 @@ class QuorumCounts:
 
     @property
     def rejection_phrase(self) -> str:
-        """The singular or plural phrase that follows the number of rejecting members in a message."""
         return (
             "is running but rejects the connection" if self.rejecting == 1 else "are running but reject the connection"
         )
@@ -115,11 +111,7 @@ class Quorum:
 
 
 def evaluate_quorum(view: ClusterView, *, is_local_fault: bool = False, inspect_command: str = "") -> Quorum:
-    """Determine whether the cluster has quorum.
-
-    `is_local_fault` is true if a problem on this machine prevented all queries. `inspect_command` is an optional
-    command to suggest for inspecting the nodes.
-    """
+    """Determine whether the cluster has quorum. `is_local_fault` means that a local problem prevented all queries."""
     if is_local_fault:
         reason = "no member could be queried from this machine"
         return _build_quorum(count_responses(view), QuorumVerdict.CANNOT_TELL, reason, would_tell=_FIX_LOCAL_FAULT_HINT)
@@ -132,10 +124,7 @@ def evaluate_quorum(view: ClusterView, *, is_local_fault: bool = False, inspect_
 
 
 def _evaluate_disputed(view: ClusterView) -> Quorum:
-    """Evaluate quorum with both the Raft configuration and the member list, and return the less tolerant result.
-
-    The reason lists the members whose roles differ between the two.
-    """
+    """Evaluate quorum with both the Raft configuration and the member list, and return the less tolerant result."""
     by_raft = decide_quorum(count_responses(view))
     by_list = decide_quorum(count_responses(replace(view, members=view.reported_members)))
     worse = by_raft
@@ -154,8 +143,7 @@ def _evaluate_disputed(view: ClusterView) -> Quorum:
 def may_be_electing(view: ClusterView) -> bool:
     """Return whether a leader election may be in progress.
 
-    This is the case if a majority responds, but one of those members has no leader or did not respond to a read. Talos
-    returns no member list during an election, so every queried endpoint then counts as a voting member.
+    Talos returns no member list during an election, so every queried endpoint then counts as a voting member.
     """
     counts = count_responses(view)
     voters = len(view.reachable) + len(view.unreachable) if counts.voters is None else counts.voters
@@ -189,11 +177,6 @@ def _participates(endpoint: EndpointObservation) -> bool:
 
 
 def _count_rejecting(view: ClusterView) -> int:
-    """Count the voting members that are running but reject this client.
-
-    A member is excluded if the metrics show that no peer is connected to it. Without a member list, every endpoint
-    counts as a voting member.
-    """
     if view.members is None:
         return sum(rejects_client(endpoint) for endpoint in view.unreachable)
 
@@ -212,7 +195,6 @@ def _reachable_voters(view: ClusterView) -> list[EndpointObservation]:
 
 
 def decide_quorum(counts: QuorumCounts, *, inspect_nodes: str = _INSPECT_NODES_HINT) -> Quorum:
-    """Return the quorum verdict for the counts. `inspect_nodes` is the hint to show if no member responds."""
     if not counts.any_responded:
         if counts.rejecting:
             return _undetermined(
@@ -225,7 +207,6 @@ def decide_quorum(counts: QuorumCounts, *, inspect_nodes: str = _INSPECT_NODES_H
 
 
 def _decide_without_read(counts: QuorumCounts) -> Quorum:
-    """Return the verdict for a cluster whose members responded but did not complete a linearizable read."""
     if counts.voters is None and (counts.any_has_leader or not counts.reads_attempted):
         reason = "no member returned the member list, so the voting members are unknown"
         return _undetermined(counts, reason, _CONFIGURE_ENDPOINTS_HINT)

@@ -11,7 +11,6 @@ HostPort = tuple[str, int | None]
 
 
 def same_host_port(left: str, right: str) -> bool:
-    """Return whether two URLs have the same host and port, ignoring the scheme."""
     return url_host_port(left) == url_host_port(right)
 
 

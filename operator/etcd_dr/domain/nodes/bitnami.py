@@ -17,11 +17,7 @@ _DISASTER_RECOVERY_VARIABLE = "ETCD_DISASTER_RECOVERY"
 
 @dataclass(frozen=True, slots=True)
 class ScriptSetting:
-    """A chart setting that enables a destructive script.
-
-    `is_enabled` takes the etcd container and its environment variables. `disable_patch` is the container patch that
-    disables the setting.
-    """
+    """A chart setting that enables a destructive script."""
 
     name: str
     title: str
@@ -72,7 +68,6 @@ class ScriptSetting:
 
 
 def rolling_update_command(report: StatefulSetReport) -> str:
-    """Return the kubectl command that rolls out the current template, one pod at a time."""
     return report.kubectl(
         "patch", "statefulset", report.name, "-p", '{"spec":{"updateStrategy":{"type":"RollingUpdate"}}}'
     )

@@ -54,7 +54,6 @@ RELEASES_BY_DISTRIBUTION = {
 
 
 def release_rows() -> Iterator[tuple[str, str]]:
-    """Yield a (distribution release, etcd versions) table row for each minor release of each distribution."""
     for name, table in (("Kubernetes", KUBEADM_RELEASES), ("Talos", TALOS_RELEASES), ("k3s, RKE2", K3S_RELEASES)):
         for minor, entries in table.items():
             (_, first), *later = entries

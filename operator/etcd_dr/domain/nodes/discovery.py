@@ -49,9 +49,7 @@ class NodeClientFiles:
 class NodeSetup:
     """How one node runs etcd.
 
-    `location` is the static pod directory or the name of the unit. `client_files` are the certificates that may
-    authenticate a client, in order of preference. `encryption_config` is the path of the EncryptionConfiguration of
-    the node's kube-apiserver, if it has one.
+    `location` is the static pod directory or the name of the unit. `client_files` are in order of preference.
     """
 
     platform: Literal["static-pod", "systemd"]
@@ -69,8 +67,7 @@ class NodeSetup:
 class DiscoveredNode:
     """A node and the result of inspecting it.
 
-    After an inspection, one of `setup`, `server` (k3s, RKE2 or k0s) and `error` is set. `hosts` are all host names in
-    the member's URLs. `is_local` is true for the machine that runs this command.
+    After an inspection, one of `setup`, `server` (k3s, RKE2 or k0s) and `error` is set.
     """
 
     name: str
@@ -91,7 +88,6 @@ class DiscoveredNode:
         return f"{self.name}={self.address}"
 
     def runs_member(self, member: MemberListEntry) -> bool:
-        """Return whether the member belongs to this node."""
         if hosts := hosts_of(member):
             return not {self.address, *self.hosts}.isdisjoint(hosts)
         # A member with only loopback URLs can be recognized by its peer URLs alone.
@@ -103,7 +99,6 @@ class DiscoveredNode:
 
 
 def routable_hosts(urls: Iterable[str]) -> list[str]:
-    """Return the hosts of the URLs in order, skipping invalid, wildcard and loopback hosts."""
     hosts = []
     for url in urls:
         try:
@@ -121,12 +116,10 @@ def hosts_of(member: MemberListEntry) -> list[str]:
 
 
 def preferred_url(urls: Sequence[str]) -> str | None:
-    """Return the first URL that other machines can use, otherwise the first URL."""
     return next((url for url in urls if routable_hosts([url])), next(iter(urls), None))
 
 
 def add_members(nodes: Sequence[DiscoveredNode], members: Iterable[MemberListEntry]) -> list[DiscoveredNode]:
-    """Return `nodes` followed by a node for each other member that has a usable address."""
     result = list(nodes)
     for member in members:
         hosts = hosts_of(member)
@@ -136,7 +129,6 @@ def add_members(nodes: Sequence[DiscoveredNode], members: Iterable[MemberListEnt
 
 
 def shared_member_count(members: Iterable[MemberListEntry], others: Iterable[MemberListEntry]) -> int:
-    """Return how many of `members` also appear in `others`, compared by peer URL."""
     peer_urls = {url for other in others for url in other.peer_urls}
     return sum(not peer_urls.isdisjoint(member.peer_urls) for member in members)
 
@@ -151,16 +143,11 @@ def supersedes(live: Sequence[MemberListEntry], stored: Sequence[MemberListEntry
 
 
 def node_name(text: str) -> str:
-    """Return a name that is valid for a node in the configuration."""
     name = re.sub(r"[^A-Za-z0-9._-]", "-", text).lstrip("._-")
     return name[:_MAX_NAME_LENGTH] or "node"
 
 
 def with_unique_names(nodes: Iterable[DiscoveredNode]) -> tuple[DiscoveredNode, ...]:
-    """Give each node a unique name and return the nodes sorted by name.
-
-    An unnamed node uses its member's name. Nodes with duplicate names use their addresses instead.
-    """
     named = [replace(node, name=node.name or _default_name(node)) for node in nodes]
     counts = Counter(node.name for node in named)
     unique = (node if counts[node.name] == 1 else replace(node, name=node_name(node.address)) for node in named)

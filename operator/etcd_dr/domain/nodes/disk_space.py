@@ -18,7 +18,6 @@ This covers the etcd, kubelet, control-plane and network images, both compressed
 
 
 def restored_size_bytes(source_bytes: int) -> int:
-    """Estimate the size of the data directory restored from a database of `source_bytes`."""
     return int((source_bytes + WAL_BYTES) * _OVERHEAD_FACTOR)
 
 

@@ -116,32 +116,26 @@ class DistributionServer:
     join_url: str | None = None
 
     def path(self, relative_path: str) -> str:
-        """Resolve a path relative to the server's root directory."""
         return f"{self.root or self.distribution.root}/{relative_path}"
 
     @property
     def data_dir(self) -> str:
-        """The etcd data directory, which also contains etcd's `config` file."""
         return self.path(self.distribution.data)
 
     @property
     def token_file(self) -> str:
-        """The path of the server token that a restore requires, or an empty string if the distribution has no token."""
         return self.path(self.distribution.token) if self.distribution.token else ""
 
     @property
     def tls_files(self) -> tuple[str, str, str]:
-        """The paths of the CA certificate, client certificate and key for connecting to etcd."""
         distribution = self.distribution
         return self.path(distribution.ca_certificate), self.path(distribution.certificate), self.path(distribution.key)
 
     @property
     def endpoint(self) -> str:
-        """The client URL of the server's local etcd member."""
         return "https://127.0.0.1:2379"
 
     def connection_flags(self) -> str:
-        """Return the `etcd-dr` and etcdctl flags for connecting to this server's etcd member."""
         flags = zip(("--cacert", "--cert", "--key"), self.tls_files, strict=True)
         return " ".join([f"--endpoints {self.endpoint}", *(f"{flag} {shlex.quote(path)}" for flag, path in flags)])
 
@@ -171,13 +165,11 @@ class DistributionServer:
 
     @property
     def start_command(self) -> str:
-        """The command that starts the server and its embedded etcd."""
         return f"systemctl start {self.distribution.unit.removesuffix('.service')}"
 
     def rejoin_hint(
         self, existing_server: str = "a running server", *, has_data: bool = True, subject: str = "this server"
     ) -> str:
-        """Return a hint for rejoining this server to `existing_server` as a new member."""
         distribution = self.distribution
         move_data = f"mv {self.data_dir} {self.data_dir}-$(date +%s) && " if has_data else ""
         return hint(
@@ -196,8 +188,7 @@ class DistributionServer:
     ) -> Iterator[str]:
         """Yield the manual steps for restoring a k3s or RKE2 cluster on this server.
 
-        `node` is this server's name. `others` maps the name of each other server to whether it has data. `fetch` is the
-        command that downloads the snapshot, without `--to`.
+        `others` maps each other server to whether it has data. `fetch` must not include `--to`.
         """
         distribution = self.distribution
         prefix = f"{node}: " if node else ""
@@ -243,7 +234,6 @@ class DistributionServer:
 
 
 def server_from_command(command: Sequence[str]) -> DistributionServer | None:
-    """Parse a command line into a server, or return None if it does not start a k3s, RKE2 or k0s server."""
     # k3s rewrites its process title so that the first argument contains the entire command line.
     words = [word for part in command for word in part.split()]
     for distribution in DISTRIBUTIONS:
@@ -283,7 +273,6 @@ def server_from_path(path: str) -> DistributionServer | None:
 
 
 def server_from_unit(unit: str) -> DistributionServer | None:
-    """Return the server for a systemd unit name, or None if no distribution uses that name."""
     for distribution in DISTRIBUTIONS:
         if distribution.unit.removesuffix(".service") == unit.removesuffix(".service"):
             return DistributionServer(distribution)
@@ -291,11 +280,7 @@ def server_from_unit(unit: str) -> DistributionServer | None:
 
 
 def with_settings(server: DistributionServer, settings: Iterable[Mapping[str, object]]) -> DistributionServer:
-    """Return a copy of the server with its configuration files applied.
-
-    `settings` contains config.yaml, followed by the files in config.yaml.d. Later files override earlier files, and
-    command-line flags override all files.
-    """
+    """Apply the server's configuration files. Later files override earlier files, and flags override all files."""
     options: dict[str, object] = {}
     for file_settings in settings:
         options |= {str(name).removesuffix("+"): value for name, value in file_settings.items()}
@@ -312,7 +297,6 @@ def _apply_options(server: DistributionServer, options: Mapping[str, object]) ->
 
 
 def _parse_flags(flags: Sequence[str]) -> dict[str, object]:
-    """Parse flags into a mapping from name to value. A flag without a value maps to `true`."""
     options: dict[str, object] = {}
     for flag, following in zip(flags, [*flags[1:], "-"], strict=False):
         if flag.startswith("-"):

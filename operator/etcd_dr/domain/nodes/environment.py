@@ -68,10 +68,7 @@ class EnvironmentDifference(StoredRecord):
 def compare_node_files(
     recorded: Sequence[NodeFingerprints], current: Sequence[NodeFingerprints], *, snapshot_id: str
 ) -> Iterator[EnvironmentDifference]:
-    """Yield differences in keys, CAs and flags between the snapshot and the current nodes, and among those nodes.
-
-    `recorded` is empty if the snapshot has no information about its nodes.
-    """
+    """Yield differences in keys, CAs and flags between the snapshot and the current nodes, and among those nodes."""
     yield from _compare_token_keys(recorded, current, snapshot_id)
     yield from _compare_cas(recorded, current)
     yield from _compare_flags(recorded, current)
@@ -80,7 +77,6 @@ def compare_node_files(
 def manual_comparison_hints(
     expected: Expectations | None, uninspected: Sequence[str], *, snapshot_id: str
 ) -> tuple[str, ...]:
-    """Return hints for manually comparing the service account keys on nodes that could not be inspected."""
     nodes = expected.nodes if expected is not None else None
     paths = sorted({file.path for node in nodes or () for file in node.token_keys})
     if not paths or not uninspected:
@@ -141,7 +137,6 @@ def _compare_token_keys(
 
 
 def _compare_token_keys_among(nodes: Sequence[NodeFingerprints]) -> Iterator[EnvironmentDifference]:
-    """Yield a difference for the first node whose tokens are rejected by any of the nodes, including itself."""
     for signer in nodes:
         keys = signer.signing_keys or signer.verification_keys
         rejecting = [node for node in nodes if not keys & node.verification_keys]
@@ -236,7 +231,6 @@ def missing_keys_difference(
 def _compare_flags(
     recorded: Sequence[NodeFingerprints], current: Sequence[NodeFingerprints]
 ) -> Iterator[EnvironmentDifference]:
-    """Yield a difference for each incompatible API server flag. Only the first affected node is reported."""
     old_flags = next((node.flags for node in recorded if node.flags), None)
     if old_flags is None:
         return
@@ -314,7 +308,6 @@ def _covers_ranges(current: Sequence[str], recorded: Sequence[str]) -> bool:
 
 
 def _changed_paths(recorded: Sequence[NodeFingerprints], nodes: Sequence[NodeFingerprints]) -> list[str]:
-    """Return the paths of the service account keys that changed, falling back to all recorded key paths."""
     old_keys = {file.path: set(file.keys) for node in recorded for file in node.token_keys}
     changed = set()
     for node in nodes:
@@ -336,7 +329,6 @@ class MachineIdentity:
     was_inspected: bool
 
     def matches(self, node: RecordedNode) -> bool:
-        """Return whether a Kubernetes node has a name or address of this machine, with or without its domain."""
         node_names = {node.name, *node.addresses}
         node_names |= {name.partition(".")[0] for name in node_names if not name.replace(".", "").isdigit()}
         return bool(self.names & node_names)
@@ -362,10 +354,6 @@ def find_missing_nodes(
 def compare_stale_resources(
     resources: StaleKubernetesState, machines: Sequence[MachineIdentity], *, removes_addresses: bool
 ) -> Iterator[EnvironmentDifference]:
-    """Yield differences for the stale API server addresses, nodes and webhooks in a snapshot.
-
-    `removes_addresses` is true if the recovery removes stale addresses automatically.
-    """
     if resources.addresses:
         yield _stale_addresses_difference(resources.addresses, removes_addresses=removes_addresses)
     if missing := find_missing_nodes(resources, machines):
@@ -501,7 +489,6 @@ def find_login_problem(login: LoginIdentity, users: KnownUsers | None) -> tuple[
 
 
 def format_other_users(users: KnownUsers, login: str) -> str:
-    """Return a comma-separated list of the users other than `login`, whose passwords a restore reverts."""
     names = [escape_unprintable(name) for name in users.names if name != login]
     more = users.count - len(users.names)
     if more:
@@ -510,7 +497,6 @@ def format_other_users(users: KnownUsers, login: str) -> str:
 
 
 def reset_passwords_hint(usernames: str) -> str:
-    """Return a hint for resetting the passwords that a restore reverts."""
     return hint(
         f"The passwords of these etcd users revert to their values in the snapshot: {usernames}.",
         "After the recovery, reset each password that was changed after the snapshot was taken:",

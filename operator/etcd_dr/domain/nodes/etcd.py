@@ -1,7 +1,4 @@
-"""The startup configuration and data directory of etcd on one node.
-
-The platform adapters collect these values. Health rules, recoveries and upgrade checks interpret them.
-"""
+"""The startup configuration and data directory of etcd on one node."""
 
 from __future__ import annotations
 
@@ -27,10 +24,6 @@ _BOOLEAN_FLAGS = ("force-new-cluster",)
 
 
 def parse_flags(arguments: Sequence[str]) -> dict[str, str]:
-    """Parse command-line arguments into a mapping from flag name to value.
-
-    Accepts `--name=value`, `--name value` and `-name value`. A flag without a value maps to "true".
-    """
     flags: dict[str, str] = {}
     pending_flag: str | None = None
     for argument in arguments:
@@ -81,7 +74,6 @@ class LaunchConfig:
     peer_listeners: tuple[str, ...] = ()
     """The URLs in --listen-peer-urls."""
     config_file: str = ""
-    """The path of the --config-file on the node."""
     server: DistributionServer | None = None
     """The k3s, RKE2 or k0s server that manages etcd, if any. These servers must be recovered manually."""
     settings: Mapping[str, str] = field(default_factory=dict)
@@ -92,14 +84,12 @@ class LaunchConfig:
     uncertainty: str = ""
     """The reason why etcd's actual settings may differ from this configuration, if any."""
     force_flag_file: str = ""
-    """The file that sets --force-new-cluster. Empty if the flag is not set or the file is unknown."""
 
     def urls(self, flag: str) -> tuple[str, ...]:
         return tuple(url.strip() for url in self.settings.get(flag, "").split(",") if url.strip())
 
     @property
     def initial_members(self) -> Mapping[str, tuple[str, ...]]:
-        """The peer URLs in --initial-cluster, keyed by member name."""
         members: dict[str, tuple[str, ...]] = {}
         for part in self.settings.get("initial-cluster", "").split(","):
             name, equals, url = part.strip().partition("=")
@@ -157,7 +147,6 @@ class DataState:
     has_deleted_open_files: bool = False
     """Whether a running etcd still has a deleted database or WAL open. If so, `peek` describes the open database."""
     deleted_database_bytes: int | None = None
-    """The size of the deleted database that etcd still has open."""
     will_exit_soon: bool = False
     """Whether the directory itself was deleted, which makes etcd exit within 30 seconds."""
     is_unused: bool = False
@@ -183,12 +172,10 @@ class DataState:
 
     @property
     def moved_by_recoveries(self) -> tuple[str, ...]:
-        """The data directories that recoveries moved aside."""
         return tuple(path for path in self.set_aside if _RECOVERY_PATH_MARKER in path)
 
     @property
     def moved_manually(self) -> tuple[str, ...]:
-        """The neighboring directories that look like etcd's `member` directory and were not moved by a recovery."""
         return tuple(path for path in self.set_aside if _RECOVERY_PATH_MARKER not in path)
 
     @property

@@ -30,5 +30,4 @@ class Expectations(StoredRecord):
     `etcd-dr:<cluster>`, a zero byte and the value, so it does not disclose the value."""
 
     def merged_with(self, newer: Expectations) -> Expectations:
-        """Return a copy updated with the fields of `newer` that are not None."""
         return self.replace(**{name: value for name, value in vars(newer).items() if value is not None})

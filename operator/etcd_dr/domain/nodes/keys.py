@@ -89,10 +89,7 @@ class NodeFingerprints(StoredRecord):
 def fingerprint_node_files(
     node: str, files: Mapping[str, bytes], *, token_paths: Iterable[str] = ()
 ) -> NodeFingerprints:
-    """Extract key fingerprints and API server flags from a node's files, which are keyed by absolute path.
-
-    Service account keys are recognized by `token_paths`, by the API server's flags or by common filenames.
-    """
+    """Extract key fingerprints and API server flags from a node's files, which are keyed by absolute path."""
     flags: dict[str, tuple[str, ...]] = {}
     for body in files.values():
         flags |= read_flags(body)
@@ -119,7 +116,6 @@ def fingerprint_node_files(
 
 
 def read_flags(body: bytes) -> dict[str, tuple[str, ...]]:
-    """Return the relevant kube-apiserver flags in a static pod manifest or systemd unit."""
     if b"kube-apiserver" not in body:
         return {}
     flags: dict[str, tuple[str, ...]] = {}
@@ -140,7 +136,6 @@ class PemFingerprint:
 
 
 def fingerprint_pem(body: bytes) -> tuple[PemFingerprint, ...]:
-    """Return the fingerprints of each key and certificate in a PEM file, or an empty tuple for other formats."""
     return tuple(_fingerprint_blocks(body)) if b"-----BEGIN " in body else ()
 
 

@@ -27,8 +27,7 @@ class OwningController:
     """A controller or script that must be paused during a recovery.
 
     `name` identifies the type of controller, and `title` describes the specific object. `harm` completes a sentence
-    that starts with the title. The pause and resume commands must run in order. If the state is unknown,
-    `unknown_reason` explains why, and `confirm_command` lets the user confirm that the controller is paused.
+    that starts with the title. The pause and resume commands must run in order.
     """
 
     name: str
@@ -46,7 +45,6 @@ class OwningController:
 
     @property
     def advice(self) -> str:
-        """A hint that explains what the owner does and how to pause it."""
         harm = f"{self.title[:1].upper()}{self.title[1:]} {self.harm}."
         advice = hint(
             f"{harm} To pause {self.title} before you continue, run:" if self.pause_commands else harm,
@@ -63,7 +61,6 @@ class OwningController:
 
 
 def pause_hints(owners: Iterable[OwningController]) -> tuple[str, ...]:
-    """Return a hint for pausing each controller that is not paused yet."""
     return tuple(owner.advice for owner in owners if not owner.is_paused)
 
 
@@ -78,7 +75,6 @@ def resume_hints(owners: Iterable[OwningController]) -> tuple[str, ...]:
 
 
 def raise_if_not_paused(owners: Iterable[OwningController], *, statefulset: str) -> None:
-    """Raise OwnerActive if any of the controllers is not paused."""
     if active := [owner for owner in owners if not owner.is_paused]:
         raise OwnerActive(
             "these controllers or scripts may still be active and could interfere with the recovery: "

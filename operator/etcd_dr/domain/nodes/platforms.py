@@ -25,7 +25,6 @@ from etcd_dr.domain.text import join_host_port
 from etcd_dr.hints import ShellCommand, hint
 
 ConfigurablePlatform = Literal["static-pod", "systemd", "local", "pods"]
-"""The valid values of `control_plane.platform`."""
 
 ETCD_UNITS = ("etcd.service", "etcd-member.service")
 """The systemd units that are detected automatically. Flatcar uses etcd-member.service."""
@@ -71,11 +70,8 @@ class Platform:
     distribution: ClassVar[str] = ""
     """The distribution that includes etcd, as a key of `RELEASES_BY_DISTRIBUTION`. Empty for standalone etcd."""
     supports_any_etcd_version: ClassVar[bool] = True
-    """Whether the etcd version can be chosen independently of the distribution's release."""
     supports_compaction: ClassVar[bool] = True
-    """Whether the platform has a command for compacting etcd's history."""
     supports_doctor: ClassVar[bool] = True
-    """Whether `etcd-dr doctor` inspects the nodes on this platform."""
     uses_local_files: ClassVar[bool] = False
     """Whether etcd runs on the local machine and can use the restored files without a transfer."""
     recreates_members: ClassVar[bool] = False
@@ -86,13 +82,11 @@ class Platform:
     inspection_timeout_seconds: ClassVar[float] = 30.0
     """The timeout for inspecting one node during a recovery, including the login."""
     reload_command: ClassVar[str] = ""
-    """The command that reloads changed etcd settings. Empty if no reload is needed."""
     timings: ClassVar[Mapping[str, float]] = {}
     """Overrides for the default durations and transfer rates in recovery time estimates."""
     settings_location: ClassVar[str] = (
         "the etcd manifest (/etc/kubernetes/manifests/etcd.yaml) or systemd unit (`systemctl cat etcd`)"
     )
-    """A description of where etcd's flags are configured, for use in messages."""
     start_and_log: ClassVar[str] = "systemctl cat etcd\njournalctl -u etcd -n 50"
     """The commands that show etcd's startup configuration and log. Templates in `FAULTS` use this name."""
     process_and_log: ClassVar[str] = (
@@ -112,12 +106,9 @@ class Platform:
     restart_etcd: ClassVar[str] = (
         "systemctl restart --no-block etcd || timeout 60 crictl stop --timeout 20 $(crictl ps -q --name '^etcd$')"
     )
-    """The command that restarts an unresponsive etcd."""
     restart_api_server: ClassVar[str] = "timeout 60 systemctl restart kube-apiserver"
-    """The command that restarts kube-apiserver so that it loads renewed certificates."""
 
     def etcdctl(self, endpoint: str, *arguments: str) -> str:
-        """Return an etcdctl command, or the platform's equivalent, for one endpoint."""
         return shlex.join(["etcdctl", f"--endpoints={endpoint}", *arguments])
 
     def defragment(self, endpoint: str) -> str:
@@ -132,10 +123,6 @@ class Platform:
         return self.etcdctl(endpoint, "compaction", "--physical", "--command-timeout=10m", str(revision))
 
     def clear_nospace_commands(self) -> str:
-        """Return the commands that compact, defragment and disarm the NOSPACE alarm.
-
-        The commands run on a node and look up the current revision themselves.
-        """
         revision = (
             f"$({self.etcdctl_on_any_member('endpoint status -w fields')} | sed -n s/.Revision..:.//p | tail -n 1)"
         )
@@ -147,7 +134,6 @@ class Platform:
         return "\n".join(map(self.etcdctl_on_any_member, steps))
 
     def etcdctl_on_any_member(self, arguments: str) -> str:
-        """Return an etcdctl command that does not target a specific member."""
         return f"etcdctl {arguments}"
 
     def downgrade(self, arguments: str) -> str:
@@ -162,13 +148,11 @@ class Platform:
         return self.etcdctl_on_any_member(f"member remove {member_id}")
 
     def add_member_hint(self) -> str:
-        """Return a hint for adding a member."""
         return hint(
             "Add the new member as a learner:", ShellCommand("etcdctl member add NAME --learner --peer-urls=URL")
         )
 
     def rejoin_hint(self) -> str:
-        """Return a hint for rejoining a node that is empty or no longer a member."""
         return hint(
             "Make sure that etcd is stopped on the node, and move its data directory aside. Then add the node as a "
             "new member:",
@@ -176,7 +160,6 @@ class Platform:
         )
 
     def promote_hint(self, member_id: str) -> str:
-        """Return a hint for promoting a learner."""
         return hint(
             "After the learner has caught up, promote it:",
             ShellCommand(self.etcdctl_on_any_member(f"member promote {member_id}")),
@@ -194,7 +177,6 @@ class Platform:
         return f" ({self.distribution} {releases})" if releases else " (see `etcd-dr docs etcd-releases`)"
 
     def change_version_hint(self, release: str, *, program: str = "") -> str:
-        """Return a hint for running another etcd version on a node. `program` is its binary or image, if known."""
         program_note = f" ({program})" if program else ""
         return hint(
             f"Replace the etcd binary with etcd {release}{program_note}, and use only settings that this version "
@@ -203,14 +185,12 @@ class Platform:
         )
 
     def force_raft_snapshot_hint(self) -> str:
-        """Return a hint for forcing each member to write a new Raft snapshot."""
         return (
             "To force a raft snapshot, restart etcd with --snapshot-count=1 and write a few keys. Then restart etcd "
             "without that flag. Do this on one member at a time."
         )
 
     def select_version_hint(self, release: str) -> str:
-        """Return a hint for selecting the etcd version that a distribution upgrade installs, or an empty string."""
         if self.supports_any_etcd_version:
             return ""
         return (
@@ -218,15 +198,12 @@ class Platform:
         )
 
     def process_status_commands(self, endpoint: str | None = None) -> str:
-        """Return the commands that show etcd's process status and log, for the node at `endpoint` if specified."""
         return self.process_and_log.replace("NODE", _host(endpoint) if endpoint else "NODE")
 
     def show_certificate_file(self, path: str) -> str:
-        """Return a command that shows the certificate in a local file."""
         return f"openssl x509 -noout -subject -issuer -dates -in {path}"
 
     def renew_certificate_hint(self, role: CertificateRole) -> str:
-        """Return a hint for renewing a certificate."""
         return hint(_RENEWAL_HINTS[role], _KUBEADM_RENEWAL_HINTS.get(role))
 
 
@@ -477,7 +454,6 @@ class TalosPlatform(Platform):
         return _RENEWAL_HINTS[role]
 
     def show_certificate_file(self, path: str) -> str:
-        """Return a command that shows the client certificate embedded in a talosconfig."""
         return f"talosctl config info --talosconfig {shlex.quote(path)}"
 
 
@@ -555,19 +531,16 @@ _PLATFORMS: Mapping[str, Platform] = {
 
 
 def get_platform(name: str) -> Platform:
-    """Return the platform with the given name, or a generic platform if the name is unknown."""
     return _PLATFORMS.get(name) or Platform()
 
 
 def show_certificate_command(url: str) -> str:
-    """Return a command that shows the validity dates and issuer of the certificate served at a URL."""
     parts = urlsplit(url)
     address = shlex.quote(join_host_port(parts.hostname or "", parts.port or 443))
     return f"openssl s_client -connect {address} </dev/null | openssl x509 -noout -subject -issuer -dates"
 
 
 def talosctl(node: str, *arguments: str) -> str:
-    """Return a talosctl command that connects directly to one node."""
     return " ".join(["talosctl", "-e", node, "-n", node, *arguments])
 
 
@@ -580,6 +553,5 @@ def wipe_etcd_command(node: str, labels: Sequence[str] = ("EPHEMERAL",)) -> str:
 
 
 def _host(endpoint: str) -> str:
-    """Return the host of a URL or of a `host:port` address."""
     text = endpoint if "://" in endpoint else f"//{endpoint}"
     return urlsplit(text).hostname or endpoint

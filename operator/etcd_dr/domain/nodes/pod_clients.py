@@ -32,14 +32,12 @@ class ResourceKeyRef(NamedTuple):
     key: str
 
     def display_name(self, namespace: str) -> str:
-        """Return the name that messages show for this key instead of a file path."""
         return f"{self.kind.lower()}/{namespace}/{self.name}[{self.key}]"
 
 
 def print_key_command(file: str) -> str:
-    """Return a kubectl command that prints the Secret or ConfigMap key that `file` refers to.
-
-    `file` has the format of `ResourceKeyRef.display_name`. Returns an empty string for an ordinary path.
+    """Return the kubectl command that prints a `ResourceKeyRef.display_name`, or an empty string for an ordinary
+    path.
     """
     if (match := re.fullmatch(r"(secret|configmap)/(.+)/(.+)\[(.+)\]", file)) is None:
         return ""
@@ -50,17 +48,13 @@ def print_key_command(file: str) -> str:
 
 
 def mounted_resources(statefulset: StatefulSet) -> list[tuple[str, str]]:
-    """Return the kind and name of each Secret and ConfigMap in the pod's volumes, including sidecar volumes."""
     volumes = statefulset.template["spec"].get("volumes") or ()
     return list(dict.fromkeys((kind, name) for volume in volumes for kind, name, _ in volume_sources(volume)))
 
 
 @dataclass(frozen=True, slots=True)
 class PodEtcd:
-    """The etcd configuration of one pod.
-
-    `setting` looks up a value by flag name, regardless of how it is configured.
-    """
+    """The etcd configuration of one pod."""
 
     statefulset: StatefulSet
     pod: str
@@ -68,7 +62,6 @@ class PodEtcd:
     setting: Callable[[str], str | None]
 
     def get(self, flag: str) -> str:
-        """Return a flag's value, falling back to a literal value in the startup script and then to an empty string."""
         container = self.statefulset.container
         script = " ".join([*(container.get("command") or ()), *(container.get("args") or ())])
         script_flags = dict(_LITERAL_FLAG.findall(script)) if self.command.uncertainty else {}
@@ -86,7 +79,6 @@ class PodEtcd:
 
     @property
     def advertised_url(self) -> str | None:
-        """The advertised client URL that contains the pod's name, or None if there is no such URL."""
         pod_urls = (
             url for url in self.urls("advertise-client-urls") if url_host_port(url)[0].partition(".")[0] == self.pod
         )
@@ -104,7 +96,6 @@ class PodEtcd:
         return pod if is_service_domain and re.fullmatch(rf"{re.escape(self.statefulset.name)}-\d+", pod) else None
 
     def url_for_host(self, host: str) -> str:
-        """Return a client URL with the given host and this pod's scheme and port."""
         listening = sorted(self.urls("listen-client-urls"), key=is_loopback)
         urls = [url for url in (*listening, *self.urls("advertise-client-urls")) if url_host_port(url)[1]]
         if urls:
@@ -126,15 +117,10 @@ class PodEtcd:
         return bool(urls) and not any(is_loopback(url) or url_host_port(url)[0] in _WILDCARD_ADDRESSES for url in urls)
 
     def keys_at(self, path: str) -> list[ResourceKeyRef]:
-        """Return the Secret and ConfigMap keys that may provide the file at `path` in the etcd container.
-
-        A projected volume can produce several candidates.
-        """
         return [ResourceKeyRef(*candidate) for candidate in self.statefulset.keys_at(path, self.command.environment)]
 
     @property
     def etcdctl_options(self) -> Mapping[str, str]:
-        """The etcdctl options in the container's probes and ETCDCTL_* variables, such as `cacert` and `user`."""
         probes = (self.statefulset.container.get(name, {}).get("exec", {}).get("command") or () for name in _PROBES)
         variables = self.command.environment.items()
         options = {

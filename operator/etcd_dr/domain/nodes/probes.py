@@ -35,10 +35,9 @@ def liveness_seconds(container: Mapping[str, Any]) -> int | None:
 
 
 def member_liveness_seconds(report: StatefulSetReport, member_name: str) -> int | None:
-    """Return how long a member's database can be blocked before the kubelet restarts its container.
+    """Return `liveness_seconds` for a member's pod, or the shortest limit if no pod has its name.
 
-    If no pod has the member's name, the shortest limit of all pods is used. The limits come from the running pods,
-    because a change to the template may not be rolled out yet.
+    The limits come from the running pods, because a change to the template may not be rolled out yet.
     """
     if report.statefulset is None:
         return None

@@ -68,16 +68,13 @@ class UpgradeTarget:
 
     @property
     def description(self) -> str:
-        """The version for display, such as `etcd 3.6.5 (with Kubernetes 1.34)`."""
         return f"etcd {self} (with {self.bundled_with})" if self.bundled_with else f"etcd {self}"
 
     @property
     def version(self) -> EtcdVersion | None:
-        """The exact version, or None if the target is the latest patch release."""
         return None if self.patch is None else EtcdVersion(*self.minor, self.patch)
 
     def is_before(self, patch: int) -> bool:
-        """Return whether the target's patch number is specified and lower than `patch`."""
         return self.patch is not None and self.patch < patch
 
 
@@ -97,16 +94,12 @@ def minors_between(running: MinorVersion, target: MinorVersion) -> tuple[MinorVe
 
 
 def parse_minor(version: str | None) -> MinorVersion | None:
-    """Parse a version such as `3.5.0` or `3.5` into (major, minor), or return None if it is invalid."""
     parsed = EtcdVersion.parse(f"{version}.0" if version and version.count(".") == 1 else version or "")
     return parsed.major_minor if parsed is not None else None
 
 
 def parse_upgrade_target(text: str, *, platform: Platform) -> UpgradeTarget:
-    """Resolve a `--to` value, such as `3.6.17`, `1.34` (kubeadm) or `1.12` (Talos), to an etcd version.
-
-    Raises UsageError if the version is invalid or unknown.
-    """
+    """Resolve a `--to` value to an etcd version. Raises UsageError if it is invalid or unknown."""
 
     def usage_error(message: str, next_step: str) -> UsageError:
         return UsageError(message, subject=f"--to {text[:60]}", next_step=next_step)
@@ -160,7 +153,6 @@ def parse_upgrade_target(text: str, *, platform: Platform) -> UpgradeTarget:
 def _bundled_target(
     name: str, minor: int, patch: int | None, usage_error: Callable[[str, str], UsageError]
 ) -> UpgradeTarget:
-    """Return the etcd version included in a distribution release. If `patch` is None, use the latest patch."""
     table = RELEASES_BY_DISTRIBUTION[name]
     if minor not in table:
         lookup_hint = (

@@ -74,8 +74,6 @@ _REPLACEMENTS_IF_ENABLED = ("log-level=debug",)
 
 
 class EtcdSettingSource(StrEnum):
-    """The source of an etcd setting."""
-
     FLAG = "flag"
     VARIABLE = "variable"
     FILE = "file"
@@ -106,12 +104,10 @@ class RemovedSetting:
 
     @property
     def text(self) -> str:
-        """The setting and its value, formatted as a flag, environment variable or configuration file entry."""
         return self._format(self.name, self.value)
 
     @property
     def replacement(self) -> str:
-        """The replacement setting in the same syntax as the original, or an empty string if there is no replacement."""
         if not self.successor:
             return ""
         name, equals, value = self.successor.partition("=")

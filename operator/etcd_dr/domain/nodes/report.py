@@ -1,10 +1,8 @@
 """Immutable results of inspecting control-plane nodes, through a shell or the Talos machine API.
 
-`doctor`, recoveries and upgrade checks share these reports. domain/health/findings and domain/recovery interpret them.
-An unknown value is None, `NOT_PROBED` or empty, and is distinguished from a confirmed absence.
-
-Paths refer to the node's file system, and settings are keyed by etcd flag name. Times are timezone-aware UTC and use
-the local clock unless stated otherwise.
+An unknown value is None, `NOT_PROBED` or empty, and is distinguished from a confirmed absence. Paths refer to the
+node's file system, and settings are keyed by etcd flag name. Times are timezone-aware UTC and use the local clock
+unless stated otherwise.
 """
 
 from __future__ import annotations
@@ -130,9 +128,7 @@ class NodeReport:
     """The command prefix for running a command on the node."""
     needs_sudo: bool = False
     failure: Failure | None = None
-    """The error that prevented or interrupted the inspection."""
     failed_section: str = ""
-    """The part of the inspection during which the node stopped responding."""
 
     # Host
     hostname: str = ""
@@ -142,27 +138,23 @@ class NodeReport:
     has_swap: bool = False
     listening: frozenset[int] | None = None
     programs_by_port: Mapping[int, str] = field(default_factory=dict)
-    """The program that listens on each port, if known."""
 
     # etcd configuration
     etcd: LaunchConfig | None = None
     """The startup configuration, or None if unknown. In that case, do not assume etcd's defaults."""
     etcd_version: str | None = None
-    """The version of the etcd binary or image."""
     unknown_reason: str = ""
     """The reason why the startup configuration could not be determined."""
     config_fault: ConfigFileFault | None = None
     settings_file: str = ""
     """The file that contains etcd's settings, if they are not in a manifest or systemd unit."""
     log_file: str = ""
-    """The path of etcd's log, if etcd logs to a plain file."""
     certificates: tuple[HostCertificate, ...] = ()
     files: tuple[PathStatus, ...] = ()
     """The status of the files that etcd's settings refer to."""
 
     # Processes
     is_running: bool | None = None
-    """Whether the node's configured etcd is running, or None if unknown."""
     process_uid: int | None = None
     unit: UnitState | None = None
     log_tail: tuple[str, ...] = ()
@@ -177,7 +169,6 @@ class NodeReport:
     missing_disk: MissingDisk | None = None
     disk: DiskSpace | None = None
     data_paths: tuple[PathStatus, ...] = ()
-    """The status of the data directory and its contents."""
     blocking_mount_point: str = ""
     """A directory that a recovery needs to rename but cannot, because it is a mount point."""
     records: MemberRecords | None = None
@@ -187,7 +178,6 @@ class NodeReport:
     manifests_dir: str = ""
     static_pod_path: str = ""
     misplaced_manifests: tuple[str, ...] = ()
-    """The paths of etcd manifests outside the kubelet's static pod directory."""
     kubelet: UnitState | None = None
     kubelet_log: tuple[str, ...] = ()
     runtime_units: tuple[UnitState, ...] = ()
@@ -197,7 +187,6 @@ class NodeReport:
     # Platform-specific details
     talos: TalosReport | None = None
     pods: StatefulSetReport | None = None
-    """The StatefulSet that this node belongs to, if the node is a pod."""
     owners: tuple[OwningController, ...] = ()
 
     @property
@@ -231,7 +220,6 @@ class NodeReport:
 
     @property
     def problem(self) -> str:
-        """The reason why the startup configuration or data state is unknown, or an empty string if both are known."""
         return str(self.missing_disk or self.unknown_reason)
 
     @property
@@ -243,10 +231,6 @@ class NodeReport:
 
     @property
     def stored_members(self) -> StoredMembers | None:
-        """The membership stored in the node's database, or None if the database was not read.
-
-        If the database has no valid Raft configuration, the configuration is parsed from etcd's log.
-        """
         data = self.data
         if data is None or data.peek is None or not data.peek.members:
             return None
@@ -261,13 +245,11 @@ class NodeReport:
         return tuple(manifest for manifest in self.manifests.value or () if manifest.is_etcd)
 
     def container(self, name: str) -> ContainerStatus | None:
-        """Return the most recent container with the given name, or None if there is no such container."""
         matches = [container for container in self.containers.value or () if container.name == name]
         return max(matches, key=lambda container: (container.attempt, container.is_running), default=None)
 
     @property
     def restart_count(self) -> int:
-        """The number of times that the kubelet or systemd restarted etcd, or 0 if unknown."""
         container = self.container("etcd")
         if container is not None:
             return container.attempt

@@ -112,7 +112,6 @@ class StatefulSet:
 
     @property
     def container(self) -> Document:
-        """The etcd container in the original pod template."""
         return self.container_in(self.template)
 
     @property
@@ -125,13 +124,11 @@ class StatefulSet:
 
     @property
     def etcd_version(self) -> str | None:
-        """The etcd version in the image tag, or None if the tag is not a version."""
         match = _VERSION.search(self.container.get("image", "").partition("@")[0])
         return match[1] if match else None
 
     @property
     def owner_reference(self) -> Document:
-        """An `ownerReferences` entry that makes Kubernetes delete an object together with this StatefulSet."""
         uid = self.document["metadata"]["uid"]
         return {"apiVersion": "apps/v1", "kind": "StatefulSet", "name": self.name, "uid": uid}
 
@@ -148,22 +145,18 @@ class StatefulSet:
         return best_match
 
     def pod_name(self, index: int) -> str:
-        """Return the name of the pod at a zero-based index, taking `ordinals.start` into account."""
         return f"{self.name}-{self.spec.get('ordinals', {}).get('start', 0) + index}"
 
     def pvc_names(self, pod: str) -> dict[str, str]:
-        """Return the names of a pod's PVCs, keyed by volume name."""
         names = (claim["metadata"]["name"] for claim in self.spec.get("volumeClaimTemplates") or ())
         return {name: f"{name}-{pod}" for name in names}
 
     def mount_for_path(self, path: str) -> Document | None:
-        """Return the etcd container's innermost volume mount that contains `path`, or None."""
         mounts = self.container.get("volumeMounts") or ()
         enclosing = [mount for mount in mounts if f"{path}/".startswith(f"{mount['mountPath'].rstrip('/')}/")]
         return max(enclosing, key=lambda mount: len(mount["mountPath"]), default=None)
 
     def pvc_for_path(self, path: str, pod: str) -> str | None:
-        """Return the name of the pod's PVC that contains `path`, or None if the path is not on a PVC."""
         mount = self.mount_for_path(path)
         return self.pvc_names(pod).get(mount["name"]) if mount is not None else None
 
@@ -217,10 +210,7 @@ class StatefulSet:
         return frozenset(references)
 
     def command(self, pod: str, values: ReferencedData, *, running: Document | None = None) -> EtcdCommand:
-        """Resolve etcd's arguments and environment for a pod.
-
-        `running` is the live pod object, which provides fields such as the pod's IP address.
-        """
+        """Resolve etcd's arguments and environment for a pod. `running` is the live pod object."""
         container = self.container
         environment = {"HOSTNAME": pod}
         for name, value in self._variables(container, pod, values, running or {}):
@@ -291,7 +281,6 @@ def expand_references(text: str, environment: Mapping[str, str]) -> str:
 
 
 def volume_sources(volume: Document) -> Iterator[tuple[str, str, Document]]:
-    """Yield the kind, name and definition of each Secret and ConfigMap in a volume."""
     for source in volume.get("projected", {}).get("sources") or (volume,):
         for kind in ("secret", "configMap"):
             if definition := source.get(kind):
@@ -316,7 +305,6 @@ def _flags_in_script(script: str, environment: Mapping[str, str]) -> tuple[str, 
 
 
 def recovery_annotation(document: Document) -> dict[str, Any]:
-    """Return an object's parsed recovery annotation, or an empty dictionary if it is missing or invalid."""
     try:
         parsed = json.loads(document["metadata"].get("annotations", {}).get(RECOVERY_GATE) or "{}")
     except ValueError:
@@ -325,12 +313,10 @@ def recovery_annotation(document: Document) -> dict[str, Any]:
 
 
 def is_gated(pod: Document) -> bool:
-    """Return whether a pod or pod template has the recovery's scheduling gate."""
     return any(gate["name"] == RECOVERY_GATE for gate in pod["spec"].get("schedulingGates") or ())
 
 
 def container_status(pod: Document, name: str) -> Document:
-    """Return a container's status, or an empty mapping if the kubelet has not tried to start the container."""
     statuses = pod.get("status", {}).get("containerStatuses") or ()
     return next((status for status in statuses if status["name"] == name), {})
 
@@ -366,26 +352,18 @@ class StatefulSetReport:
         return tuple(f"{self.name}-{number}" for number in sorted({int(name.rpartition("-")[2]) for name in claims}))
 
     def command(self, pod: str) -> EtcdCommand | None:
-        """Return etcd's arguments and environment in a pod, or None if the StatefulSet does not exist."""
         return self.statefulset.command(pod, self.values, running=self.pods.get(pod)) if self.statefulset else None
 
     def status(self, pod: str) -> Document:
-        """Return the status of a pod's etcd container, or an empty mapping if it is unavailable."""
         document = self.pods.get(pod)
         return container_status(document, self.statefulset.container["name"]) if document and self.statefulset else {}
 
     def kubectl(self, *arguments: str) -> str:
-        """Return a shell-quoted kubectl command for the StatefulSet's namespace."""
         return shlex.join(["kubectl", "-n", self.namespace, *arguments])
 
     def fill_placeholders(self, advice: str, *, pod: str, serving: str) -> str:
-        """Fill in the NAMESPACE and POD placeholders in a hint.
-
-        `kubectl exec` commands use the pod `serving`, and all other commands use `pod`.
-        """
         advice = advice.replace("-n NAMESPACE exec POD", f"-n NAMESPACE exec {serving}")
         return re.sub(r"\bPOD\b", pod, advice.replace("-n NAMESPACE", f"-n {self.namespace}"))
 
 
 STATEFULSET_LABEL = "etcd-dr.io/keeper-of"
-"""The label that identifies a utility pod's StatefulSet."""

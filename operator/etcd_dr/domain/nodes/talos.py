@@ -94,13 +94,11 @@ class TalosVersion:
 
     @property
     def numbers(self) -> tuple[int, int, int] | None:
-        """The (major, minor, patch) version, or None if the tag is not a release tag."""
         match = _TAG.match(self.tag)
         return (int(match[1]), int(match[2]), int(match[3] or 0)) if match else None
 
     @property
     def is_container(self) -> bool:
-        """Whether Talos runs in a container, as in a Docker cluster from `talosctl cluster create`."""
         return self.mode == "container"
 
     @property
@@ -115,8 +113,6 @@ class TalosVersion:
 
 @dataclass(frozen=True, slots=True)
 class ServiceEvent:
-    """An entry in the event history of a Talos service."""
-
     state: str
     message: str
     at: datetime | None = None
@@ -141,7 +137,6 @@ class ServiceReport:
 
     @property
     def latest_event_message(self) -> str:
-        """The message of the latest event, or an empty string if there are no events."""
         return self.latest_event.message if self.latest_event is not None else ""
 
     @property
@@ -164,8 +159,6 @@ class ServiceReport:
 
 @dataclass(frozen=True, slots=True)
 class FileEntry:
-    """An entry in a directory listing."""
-
     name: str
     size_bytes: int
     is_directory: bool
@@ -174,8 +167,6 @@ class FileEntry:
 
 @dataclass(frozen=True, slots=True)
 class MountUsage:
-    """The total and available space of a mounted file system."""
-
     mounted_on: str
     size_bytes: int
     available_bytes: int
@@ -257,7 +248,6 @@ class TalosReport:
 
     @property
     def host(self) -> str:
-        """The address without its port."""
         return self.address.rpartition(":")[0].strip("[]") if self.address.count(":") else self.address
 
     @property
@@ -272,7 +262,6 @@ class TalosReport:
 
     @property
     def has_data(self) -> bool | None:
-        """Whether the data directory contains etcd data, or None if unknown."""
         return None if self.data_directory.value is None else not self.data_directory.value.is_empty
 
     @property
@@ -286,36 +275,29 @@ class TalosReport:
 
     @property
     def has_etcd_volume(self) -> bool:
-        """Whether /var/lib/etcd is a dedicated partition."""
         return ETCD_VOLUME in self.wipe_labels
 
     def mount(self, mount_point: str) -> MountUsage | None:
-        """Return the usage of the file system at a mount point, or None if unknown."""
         return next((mount for mount in self.mounts.value or () if mount.mounted_on == mount_point), None)
 
     @property
     def release(self) -> TalosVersion:
-        """The Talos version. Its tag is empty if the version is unknown."""
         return self.version.value or TalosVersion("")
 
     @property
     def stage(self) -> str:
-        """The machine stage, such as `booting`, `running` or `upgrading`. Empty if unknown."""
         return str(mapping_or_empty(self.machine_status.value).get("stage") or "")
 
     @property
     def etcd(self) -> ServiceReport:
-        """The status of the etcd service. Its state is empty if the node did not report the service."""
         return self.service("etcd") or ServiceReport("etcd", state="")
 
     @property
     def listed_ids(self) -> tuple[int, ...]:
-        """The sorted IDs in this node's member list. Empty if the list is unavailable."""
         return tuple(sorted(member.id for member in self.members.value or ()))
 
     @property
     def launch(self) -> LaunchConfig | None:
-        """The node's etcd startup configuration, or None if its EtcdSpec is missing or incomplete."""
         name = mapping_or_empty(self.etcd_spec.value).get("name")
         hosts = self.advertised_addresses
         if not name or not hosts:
@@ -330,7 +312,6 @@ class TalosReport:
 
     @property
     def problems(self) -> tuple[str, ...]:
-        """The distinct error messages of the failed queries."""
         results = (getattr(self, probe.name) for probe in fields(self) if probe.name != "address")
         failures = (result.failure.message for result in results if result.failure is not None)
         return tuple(dict.fromkeys(failures))
@@ -356,27 +337,21 @@ def is_time_synced(status: object) -> bool | None:
 
 
 def etcd_quota_bytes(spec: object) -> int:
-    """Return the database quota in a node's EtcdSpec, or etcd's default of 2 GiB if it is not set."""
     value = _extra_argument(spec, "quota-backend-bytes")
     return int(value) if value.isdigit() and int(value) else DEFAULT_QUOTA_BYTES
 
 
 def forces_new_cluster(spec: object) -> bool:
-    """Return whether a node's EtcdSpec sets --force-new-cluster, which Talos passes to etcd like any other flag."""
     return _extra_argument(spec, "force-new-cluster").lower() in ("1", "t", "true")
 
 
 def extra_flags(spec: object) -> tuple[str, ...]:
-    """Return the cluster.etcd.extraArgs in a node's EtcdSpec as command-line flags."""
     names = mapping_or_empty(mapping_or_empty(spec).get("extraArgs"))
     return tuple(f"--{name}={value}" for name in names if (value := _extra_argument(spec, name)))
 
 
 def _extra_argument(spec: object, name: str) -> str:
-    """Return the value of an argument in cluster.etcd.extraArgs, or an empty string if it is not set.
-
-    Since Talos 1.13, an argument can have several values (`{values: [...]}`). The last value takes precedence.
-    """
+    """Return a value from cluster.etcd.extraArgs. Since Talos 1.13, there can be several, and the last one applies."""
     value = mapping_or_empty(mapping_or_empty(spec).get("extraArgs")).get(name)
     if isinstance(value, dict):
         value = value.get("values")
@@ -386,10 +361,8 @@ def _extra_argument(spec: object, name: str) -> str:
 
 
 def mapping_or_empty(value: object) -> Mapping[str, Any]:
-    """Return `value` if it is a dictionary, or an empty dictionary otherwise."""
     return value if isinstance(value, dict) else {}
 
 
 def items_or_empty(value: object) -> tuple[Any, ...]:
-    """Return `value` as a tuple if it is a list, or an empty tuple otherwise."""
     return tuple(value) if isinstance(value, list) else ()

@@ -90,7 +90,6 @@ class ObjectBlocker(NamedTuple):
 
 
 def add_kubectl_options(options: str, text: str) -> str:
-    """Add connection options to each kubectl command in a hint, so that it targets the intended API server."""
     if not options:
         return text
     return hint(
@@ -104,7 +103,6 @@ def add_kubectl_options(options: str, text: str) -> str:
 
 
 def webhook_failure_hint(message: str) -> str:
-    """Return a hint if the API error message reports a failed webhook call, or an empty string otherwise."""
     match = _WEBHOOK.search(message)
     if not match:
         return ""
@@ -116,7 +114,6 @@ def webhook_failure_hint(message: str) -> str:
 
 
 def diagnose_stuck_deletion(live: Mapping[str, Any], resource: ApiResource) -> ObjectBlocker:
-    """Explain why a terminating object has not been removed yet."""
     metadata = live["metadata"]
     if (resource.group, resource.kind) == ("", "Namespace"):
         conditions = {
@@ -209,7 +206,6 @@ class _KubectlTarget(NamedTuple):
 
 
 def _finalizer_hint(finalizer: str, target: _KubectlTarget, *, index: int = 0) -> str:
-    """Return a hint for clearing a finalizer. Manual removal is never suggested for the known built-in finalizers."""
     hint_key = finalizer if finalizer in _BUILTIN_FINALIZER_HINTS else f"{finalizer.partition('/')[0]}/"
     if hint_key in _BUILTIN_FINALIZER_HINTS:
         return _BUILTIN_FINALIZER_HINTS[hint_key].format(

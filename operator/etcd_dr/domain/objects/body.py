@@ -32,10 +32,10 @@ FieldPath = tuple[ObjectField, ...]
 
 @dataclass(frozen=True, slots=True)
 class ObjectBody:
-    """An immutable protobuf message (as bytes) or JSON value whose fields are accessed by path.
+    """An immutable protobuf message or JSON value whose fields are accessed by path.
 
     A path through a repeated field matches every element. Edits return a copy and preserve all other fields byte for
-    byte. Methods raise Malformed if the protobuf data is invalid.
+    byte. Invalid protobuf data raises MalformedProtobuf.
     """
 
     content: Any
@@ -45,7 +45,6 @@ class ObjectBody:
         return not isinstance(self.content, bytes)
 
     def parts(self, *path: ObjectField) -> Iterator[ObjectBody]:
-        """Yield the messages at a path."""
         return (
             ObjectBody(value) for value in _values_at(self.content, path) if self.is_json or isinstance(value, bytes)
         )
@@ -77,11 +76,9 @@ class ObjectBody:
         return tuple(integers if self.is_json else map(to_int64, integers))
 
     def is_true(self, *path: ObjectField) -> bool:
-        """Return whether the Boolean field at a path is true."""
         return 1 in self.numbers(*path)
 
     def entries(self, *path: ObjectField) -> dict[str, str]:
-        """Return the string-to-string map at a path."""
         entries: dict[str, str] = {}
         for value in _values_at(self.content, path):
             if isinstance(value, dict):
@@ -103,7 +100,6 @@ class ObjectBody:
             return None
 
     def without(self, *path: ObjectField, predicate: Callable[[ObjectBody], bool] = lambda _: True) -> ObjectBody:
-        """Return a copy without the values at a path that match `predicate`. By default, all values match."""
 
         def remove(value: Any) -> Any:
             if isinstance(value, list):
@@ -113,7 +109,6 @@ class ObjectBody:
         return ObjectBody(_update_at(self.content, path, remove))
 
     def without_entries(self, *path: ObjectField, predicate: Callable[[str], bool]) -> ObjectBody:
-        """Return a copy without the map entries whose keys match `predicate`."""
 
         def remove(value: Any) -> Any:
             if isinstance(value, dict):
@@ -145,7 +140,6 @@ class ObjectBody:
 
 
 def _encode_message(value: Any, field_numbers: Mapping[str, int]) -> Any:
-    """Encode a dictionary as a protobuf message. Other values are returned unchanged."""
     if not isinstance(value, dict):
         return value
     return b"".join(encode_field(field_numbers[name], item) for name, item in value.items())
@@ -167,10 +161,7 @@ def _values_at(content: Any, path: FieldPath) -> Iterator[Any]:
 
 
 def _update_at(content: Any, path: FieldPath, change: Callable[[Any], Any], *, create: bool = False) -> Any:
-    """Return a copy with `change` applied to the field at a path. The field is removed if `change` returns None.
-
-    If `create` is set, `change` is also applied to a missing JSON field at the end of the path.
-    """
+    """Return a copy with `change` applied to the field at a path. The field is removed if `change` returns None."""
     if isinstance(content, bytes):
         return rewrite_fields(content, [step.number for step in path], change)
     if isinstance(content, list):

@@ -29,9 +29,7 @@ from etcd_dr.domain.objects.stored import DELETION_TIMESTAMP, METADATA, SPEC, ma
 
 _RENEW_TIME = ObjectField(4, "renewTime")
 EPHEMERAL_RESOURCES = frozenset({"events", "leases", "endpointslices", "tokenreviews"})
-"""Resource types that are constantly created and deleted in normal operation."""
 ROUTINELY_DELETED_RESOURCES = EPHEMERAL_RESOURCES | {"pods", "replicasets", "controllerrevisions", "jobs", "endpoints"}
-"""Resource types that controllers delete routinely, so users rarely need to restore them."""
 CRD_RESOURCE = "customresourcedefinitions"
 _KEY_CACHE_SIZE = 20_000
 _TimeSample = tuple[int, datetime, bool]
@@ -44,13 +42,8 @@ _TIMED_DELETIONS = ("namespaces", CRD_RESOURCE, "persistentvolumeclaims")
 class ObjectDeletion:
     """The deletion of one object, either completed or in progress.
 
-    Attributes:
-    - `start_revision`: The revision at which the deletion started.
-    - `last_good_revision`: The revision to restore the object from.
-    - `at`: The approximate time of the deletion, or None if it is unknown.
-    - `deleted_with`: The namespace or CRD whose deletion cascaded to the object, if any.
-    - `is_recreated`: Whether an object with the same name was created afterward.
-    - `end_revision`: The revision at which the key was removed, or 0 if the object is still terminating.
+    `at` is approximate. `deleted_with` is the namespace or CRD whose deletion cascaded to the object. `end_revision` is
+    0 if the object is still terminating.
     """
 
     key: bytes
@@ -71,11 +64,9 @@ class RevisionTimes:
     timestamps: Sequence[datetime] = ()
 
     def covers(self, revision: int) -> bool:
-        """Return whether `revision` is at or after the oldest revision with a known time."""
         return bool(self.revisions) and revision >= self.revisions[0]
 
     def time_of(self, revision: int) -> datetime | None:
-        """Return when a revision was written, accurate to a few seconds, or None if no times are known."""
         if not self.revisions:
             return None
         return self.timestamps[min(bisect_left(self.revisions, revision), len(self.revisions) - 1)]
@@ -168,7 +159,6 @@ def _time_samples(change: KeyVersion, parsed_key: ParsedObjectKey) -> Iterator[_
 
 
 def _extract_timestamp(change: KeyVersion, parsed_key: ParsedObjectKey) -> datetime | None:
-    """Return the Lease renewal, creation or deletion time recorded in a key version, if any."""
     is_lease = parsed_key.built_in_resource == "leases"
     if not is_lease and change.version != 1 and parsed_key.built_in_resource not in _TIMED_DELETIONS:
         return None
@@ -183,11 +173,9 @@ def _extract_timestamp(change: KeyVersion, parsed_key: ParsedObjectKey) -> datet
 
 
 ParentDeletions = Mapping[tuple[str, str], ObjectDeletion]
-"""Deletions of namespaces and CRDs, keyed by resource type and name."""
 
 
 def index_parent_deletions(deletions: Mapping[bytes, ObjectDeletion], keys: ClusterKeys) -> ParentDeletions:
-    """Return the deletions of namespaces and CRDs, which cascade to other objects."""
     return {
         (parsed_key.built_in_resource, parsed_key.rest[-1]): deletion
         for key, deletion in deletions.items()
@@ -199,7 +187,6 @@ def index_parent_deletions(deletions: Mapping[bytes, ObjectDeletion], keys: Clus
 def find_parent_deletions(
     parsed_key: ParsedObjectKey, parents: ParentDeletions
 ) -> Iterator[tuple[ObjectDeletion, str]]:
-    """Yield the deletions of an object's namespace and CRD, each with a description for messages."""
     if len(parsed_key.rest) > 1 and (namespace := parents.get(("namespaces", parsed_key.rest[0]))) is not None:
         yield namespace, f"namespace {parsed_key.rest[0]}"
     if (crd := parents.get((CRD_RESOURCE, f"{parsed_key.resource}.{parsed_key.group}"))) is not None:

@@ -29,7 +29,6 @@ _TASK_KIND = re.compile(
     r"(Action|Backup|Build|Challenge|Clone|Download|Execution|Export|Import|Job|Migration|Operation|Order|Request"
     r"|Restore|Run|Session|Snapshot|Task|Test|Upgrade|Upload|Workflow)(Set)?$"
 )
-"""Matches the suffixes of kinds that represent one-time tasks."""
 _BACKUP_KIND = re.compile(r"(Backup|Snapshot)$")
 _PHASE_FIELDS = ("phase", "stage", "state", "status")
 _TASK_PHASE_FIELDS = (
@@ -74,7 +73,6 @@ _TERMINAL_CONDITIONS = frozenset(("allrecovered", "complete", "completed", "done
 """
 _RUNNING_CONDITIONS = frozenset(("available", "running"))
 _FINAL_READY_REASONS = {("cert-manager.io", "CertificateRequest"): frozenset(("denied", "failed", "issued"))}
-"""For each request kind, the reasons on the `Ready` condition that indicate a final result."""
 _LONG_RUNNING_KINDS = frozenset(
     (
         ("argoproj.io", "Rollout"),
@@ -98,12 +96,11 @@ _BUILD = ("build.openshift.io", "Build")
 def completion_evidence(obj: StoredObject) -> str:
     """Return evidence that the object is a finished task, such as `status.phase: Succeeded`, or an empty string.
 
-    A restored object has no status, so its controller would run the task again. Restoring it therefore needs approval.
+    A restored object has no status, so its controller would run the task again.
 
-    Custom resources are classified heuristically by their completion times, phases and conditions. Long-running
-    resources typically report Ready, Running or Synced, and the exceptions are listed in `_LONG_RUNNING_KINDS`. They
-    can also fail, so `Failed` counts only if the kind or a start time suggests a task. Other ambiguous cases count as
-    finished, because an unnecessary approval is cheaper than running a migration twice.
+    Custom resources are classified heuristically. Long-running resources can also fail, so `Failed` counts only if the
+    kind or a start time suggests a task. Other ambiguous cases count as finished, because an unnecessary approval is
+    cheaper than running a migration twice.
     """
     if obj.builtin_kind:
         return _job_completion(obj) if obj.builtin_kind == "Job" else ""
@@ -125,7 +122,6 @@ def _job_completion(obj: StoredObject) -> str:
 
 
 def _completion_signs(obj: StoredObject, status: Mapping[str, Any]) -> Iterator[str]:
-    """Yield a description of each status field or condition that indicates a finished task."""
     raw_conditions = status.get("conditions")
     conditions = (
         [condition for condition in raw_conditions if isinstance(condition, dict)]
@@ -162,7 +158,6 @@ def _completion_signs(obj: StoredObject, status: Mapping[str, Any]) -> Iterator[
 
 
 def _terminal_phases(obj: StoredObject, status: Mapping[str, Any]) -> frozenset[str]:
-    """Return the normalized phase names that are terminal for this object."""
     is_task = _TASK_KIND.search(obj.kind) or any(
         value and _START_FIELD.fullmatch(name) for name, value in status.items()
     )
@@ -173,7 +168,6 @@ def _terminal_phases(obj: StoredObject, status: Mapping[str, Any]) -> frozenset[
 
 
 def _takes_new_snapshot(obj: StoredObject) -> bool:
-    """Return whether recreating this volume snapshot object would take a new snapshot of the disk's current data."""
     spec = obj.body.content.get("spec")
     source = spec.get("source") if isinstance(spec, dict) else None
     return not (isinstance(source, dict) and any(source.get(name) for name in _EXISTING_SNAPSHOT_FIELDS))
@@ -187,5 +181,4 @@ def _get_path(status: Mapping[str, Any], path: str) -> Any:
 
 
 def _normalize(value: object) -> str:
-    """Normalize case and separators, so that `PARTIALLY_FAILED` and `PartiallyFailed` compare equal."""
     return re.sub(r"[ _-]", "", value).lower() if isinstance(value, str) else ""

@@ -1,7 +1,6 @@
 """Counts the Kubernetes objects in a snapshot and detects losses since the previous snapshot.
 
-Objects are counted by key, and only one object per collection is decoded to determine its kind. Objects that
-controllers routinely create and delete are not reported as lost.
+Objects that controllers routinely create and delete are not reported as lost.
 """
 
 from __future__ import annotations
@@ -37,14 +36,12 @@ _CONTROLLER_MANAGED_RESOURCES = ROUTINELY_DELETED_RESOURCES | {
     "certificatesigningrequests",
     "csistoragecapacities",
 }
-"""Built-in resource types whose object counts fluctuate in normal operation."""
 _NAMESPACE_RESOURCE = ("namespaces", "")
 """The resource and group of Namespace objects. Their deletion is reported through `NamespaceLoss.is_gone`."""
 _MAX_FOLDERS_WITHOUT_OBJECTS = 10_000
 """If this many key folders contain no object, the database is assumed not to belong to Kubernetes."""
 _NOTABLE_SHARE = 0.1
 _MAX_SAMPLES = 5
-"""The maximum number of values to try per collection when looking for a decodable object."""
 
 
 class ObjectCollection(NamedTuple):
@@ -76,7 +73,6 @@ ObjectCounts = Mapping[ObjectCollection, int]
 
 
 def count_objects(live: Iterable[tuple[bytes, memoryview]]) -> ObjectCounts:
-    """Return the number of objects in each collection, given the live keys and their records."""
     counts: Counter[ObjectCollection] = Counter()
     for collection, count in count_folders(live):
         counts[collection] += count
@@ -88,8 +84,7 @@ def count_folders(
 ) -> Iterator[tuple[ObjectCollection, int]]:
     """Yield the collection and object count of each folder, which is the part of a key before its last slash.
 
-    A folder is skipped if none of its sampled values can be decoded. `on_unreadable` is called with each sampled object
-    key that fails to decode. Nothing is yielded for a database that does not belong to Kubernetes.
+    Only a sample of each folder is decoded. The folder is skipped if no sampled value is readable.
     """
     counts: dict[bytes, int] = {}
     samples = PackedRows[tuple[bytes, str, str, str, str]]()
@@ -139,7 +134,6 @@ class NamespaceLoss:
     is_gone: bool = False
     """Whether the namespace itself was deleted."""
     prefix: str = DEFAULT_ETCD_PREFIX
-    """The key prefix of the Kubernetes cluster, since several clusters can share one etcd."""
 
     @property
     def lost_count(self) -> int:
@@ -147,10 +141,6 @@ class NamespaceLoss:
 
 
 def find_namespace_losses(before: ObjectCounts, after: ObjectCounts) -> tuple[NamespaceLoss, ...]:
-    """Return the namespaces that have fewer objects than before, largest loss first.
-
-    Resource types that controllers routinely create and delete are ignored.
-    """
     remaining: Counter[tuple[str, str, str, str]] = Counter()
     for collection, count in after.items():
         remaining[collection.stable_key] += count
@@ -171,17 +161,13 @@ def find_namespace_losses(before: ObjectCounts, after: ObjectCounts) -> tuple[Na
 
 
 def _counts_by_kind_name(lost: Counter[tuple[str, str]]) -> tuple[tuple[str, int], ...]:
-    """Return (kind, count) pairs, largest first. Ambiguous kinds are qualified with their API group."""
     group_counts = Counter(kind for kind, _ in lost)
     names = kind_display_names((kind, group) for kind, group in lost if group_counts[kind] > 1)
     return tuple((names.get((kind, group), kind), count) for (kind, group), count in lost.most_common())
 
 
 def count_deletions_by_namespace(changes: Iterable[KeyVersion], *, prefixes: Iterable[str] = ()) -> Mapping[str, int]:
-    """Count the deleted objects per namespace, ignoring resource types that controllers routinely delete.
-
-    `changes` must be ordered newest first. `prefixes` are the key prefixes of the known Kubernetes clusters.
-    """
+    """Count the deleted objects per namespace. `changes` must be ordered newest first."""
     clusters = partition_keyspace(prefixes) or (ANY_PREFIX,)
     lost: Counter[str] = Counter()
     visited_keys = set()
@@ -204,7 +190,6 @@ def count_deletions_by_namespace(changes: Iterable[KeyVersion], *, prefixes: Ite
 
 
 def rank_affected_namespaces(lost: Mapping[str, int]) -> tuple[str, ...]:
-    """Return the namespaces that lost the most objects, in descending order, omitting comparatively small losses."""
     namespaced = {name: count for name, count in lost.items() if name}
     threshold = _NOTABLE_SHARE * max(namespaced.values(), default=0)
     return tuple(name for name, count in sorted(namespaced.items(), key=lambda pair: -pair[1]) if count >= threshold)
@@ -238,7 +223,6 @@ class SnapshotObjects:
         return len({entry.prefix for entry in (*(self.counts or ()), *self.vanished)}) > 1
 
     def compared_with(self, earlier: SnapshotObjects | None) -> SnapshotObjects:
-        """Return a copy that includes the losses since `earlier`, or `self` if either snapshot has no counts."""
         if self.counts is None or earlier is None or earlier.counts is None:
             return self
         rows = find_namespace_losses(earlier.counts, self.counts)

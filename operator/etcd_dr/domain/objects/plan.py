@@ -19,7 +19,6 @@ _PRIORITY_CLASS = ObjectField(24, "priorityClassName")
 
 
 def strip_request_prefix(text: str) -> str:
-    """Remove the HTTP method and path from an API error message."""
     return re.sub(r"\b(GET|POST|PUT|PATCH|DELETE) /\S+: ", "", text)
 
 
@@ -56,7 +55,6 @@ class PlannedObject:
     only_binds: bool = False
     """Whether to leave the existing PVC unchanged and only bind its volume to it."""
     is_awaiting_deletion: bool = False
-    """Whether an object with the same name is still terminating."""
     keeps_replicas: bool = False
     """Whether to keep the live replica count because an autoscaler controls it."""
     compared_version: str = ""
@@ -65,13 +63,10 @@ class PlannedObject:
     The restore overwrites a newer version only if the differences still match those shown to the user.
     """
     differences: tuple[FieldChange, ...] = ()
-    """All differences between the stored and the live object. `reason` summarizes only the first few."""
     allows_new_addresses: bool = False
     """Whether the user allowed a Service to get new addresses if the API server rejects the original ones."""
     is_overwrite_requested: bool = False
-    """Whether the user asked to overwrite the live object with its stored state."""
     next_step: str = ""
-    """A hint for a problem that no `--allow` value resolves, such as a PVC that was recreated on an empty volume."""
     is_recreated: bool = False
     """Whether the live object has a different UID, which means that the original and its contents were deleted."""
 
@@ -81,7 +76,6 @@ class PlannedObject:
 
     @property
     def needs_user_action(self) -> bool:
-        """Whether restoring this object requires an approval or a manual step from the user."""
         needs_attention = self.is_overwrite_requested or bool(self.next_step)
         return self.action in (ObjectAction.ASK, ObjectAction.REFUSED) or (
             self.action is ObjectAction.CHANGED and needs_attention
@@ -119,7 +113,6 @@ class ObjectRestoreResult:
     uid: str = ""
     required_approval: RestoreApproval | None = None
     next_step: str = ""
-    """A hint for unblocking the object. Several objects may share the same hint."""
     is_unbound: bool = False
     """The PVC exists, but the user has no permission to bind its volume. This does not affect the exit status."""
 
@@ -128,9 +121,9 @@ class ObjectRestoreResult:
 
 
 def prerequisites_of(obj: StoredObject) -> tuple[ObjectIdentity, ...]:
-    """Return the object's prerequisites: its namespace and CRD, a pod's PriorityClass, and a StatefulSet's PVCs.
+    """Return the objects that must exist first.
 
-    A prerequisite that does not apply is still returned, but its name matches no object.
+    A prerequisite that does not apply has a name that matches no object.
     """
     priority = obj.body.text(SPEC, _PRIORITY_CLASS) if obj.builtin_kind == "Pod" else ""
     return (
@@ -206,7 +199,6 @@ class ObjectRestoreReport:
     """Maps each KIND/NAME that was not found to command arguments that search older data, or to an empty string."""
 
     def with_kubectl_options(self, options: str) -> ObjectRestoreReport:
-        """Return a copy whose hints include the kubectl options for the target API server."""
 
         def update_planned(item: PlannedObject) -> PlannedObject:
             return replace(item, next_step=add_kubectl_options(options, item.next_step))

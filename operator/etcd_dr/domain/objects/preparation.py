@@ -63,7 +63,6 @@ _ADDRESSES = (CLUSTER_IP, CLUSTER_IPS, HEALTH_PORT)
 _ADDRESS_ERROR = re.compile(r"provided (IP|port) is |does not match the current range")
 _IP_FAMILY_ERROR = re.compile(r"not configured (on this cluster|for dual-stack)")
 ManagedFieldsEntry = Mapping[str, Any]
-"""An entry of `metadata.managedFields`."""
 _MANAGER_FIELDS = {"manager": 1, "operation": 2, "apiVersion": 3, "fieldsType": 6, "subresource": 8}
 FIELD_MANAGER = "etcd-dr"
 """The field manager name for writes that etcd-dr does not make on behalf of another manager."""
@@ -71,7 +70,6 @@ _UUID = re.compile(rb"[0-9a-f]{8}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{4}-[0-9a-f]{1
 
 
 def prepare_for_create(obj: StoredObject, *, live_owner_uids: Container[str]) -> StoredObject:
-    """Prepare a stored object for a create request, keeping only owner references to `live_owner_uids`."""
     will_be_adopted = is_adopted(obj)
     owner_uid = ObjectField(OWNER_REFERENCE_FIELDS["uid"], "uid")
     body = obj.body.without(
@@ -85,10 +83,7 @@ def prepare_for_create(obj: StoredObject, *, live_owner_uids: Container[str]) ->
 
 
 def with_temporary_name(obj: StoredObject, *, token: str, namespace: str = FALLBACK_NAMESPACE) -> StoredObject:
-    """Return a copy named after `token`, for a dry run when the original name is taken or its namespace is missing.
-
-    The namespace defaults to `default`, which exists in every cluster.
-    """
+    """Return a copy named after `token`, for a dry run when the original name is taken or its namespace is missing."""
     body = prepare_for_create(obj, live_owner_uids=()).body.with_value(METADATA, NAME, value=f"etcd-dr-{token}")
     if obj.builtin_kind == "Job" and not body.is_true(SPEC, _MANUAL_SELECTOR):
         # The API server rejects job-name labels that differ from the Job's name, and adds them if they are missing.
@@ -97,7 +92,6 @@ def with_temporary_name(obj: StoredObject, *, token: str, namespace: str = FALLB
 
 
 def _prepare_job(body: ObjectBody) -> ObjectBody:
-    """Remove the selector and labels generated from the Job's old UID, unless `manualSelector` is set."""
     if body.is_true(SPEC, _MANUAL_SELECTOR):
         return body
     body = body.without(SPEC, ObjectField(4, "selector"))
@@ -153,7 +147,6 @@ _PREPARERS_BY_KIND: dict[str, Callable[[ObjectBody], ObjectBody]] = {
 
 
 def with_empty_volume(obj: StoredObject) -> StoredObject:
-    """Return a copy of the PVC that requests a new, empty volume."""
     body = obj.body.without(SPEC, VOLUME_NAME)
     return obj.with_body(body.without_entries(METADATA, ANNOTATIONS, predicate=_PROVISIONED.__contains__))
 
@@ -174,10 +167,7 @@ def waits_for_volume(obj: StoredObject, live: Mapping[str, Any]) -> bool:
 
 
 def with_new_addresses(obj: StoredObject) -> StoredObject:
-    """Clear a Service's cluster IPs and node ports so that new ones are allocated.
-
-    A headless Service stays headless.
-    """
+    """Clear a Service's cluster IPs and node ports so that new ones are allocated."""
     body = obj.body
     if body.text(SPEC, CLUSTER_IP) != "None":
         for step in _ADDRESSES:
@@ -194,7 +184,6 @@ def with_new_families(obj: StoredObject) -> StoredObject:
 
 
 def is_ip_family_error(message: str) -> bool:
-    """Return whether an API error means that the cluster does not support the Service's IP families."""
     return _IP_FAMILY_ERROR.search(message) is not None
 
 
@@ -270,14 +259,12 @@ def managed_fields(obj: StoredObject) -> list[dict[str, Any]]:
 
 
 def field_manager_key(entry: ManagedFieldsEntry) -> tuple[object, ...]:
-    """Return the values that identify a `managedFields` entry."""
     return entry.get("manager"), entry.get("operation"), entry.get("subresource")
 
 
 def merge_managed_fields(
     stored: Sequence[ManagedFieldsEntry], live: Sequence[ManagedFieldsEntry]
 ) -> list[ManagedFieldsEntry]:
-    """Merge stored and live `managedFields`. Live entries take precedence, except that etcd-dr's own are dropped."""
     current = [entry for entry in live if entry.get("manager") != FIELD_MANAGER]
     current_keys = set(map(field_manager_key, current))
     return [*(entry for entry in stored if field_manager_key(entry) not in current_keys), *current]

@@ -95,7 +95,6 @@ def decode_locally(obj: StoredObject) -> dict[str, Any] | None:
 
 
 def _base64_entries(body: ObjectBody, step: ObjectField) -> dict[str, str]:
-    """Decode a protobuf map with binary values, encoding each value in base64 as the Kubernetes API does."""
     entries = {}
     for entry in body.parts(step):
         entry_fields = dict(iter_fields(entry.content))
@@ -107,7 +106,6 @@ def _base64_entries(body: ObjectBody, step: ObjectField) -> dict[str, str]:
 
 
 def as_manifest(obj: StoredObject, document: dict[str, Any]) -> dict[str, Any]:
-    """Return `document` with the stored object's metadata, omitting instance-specific fields such as the UID."""
     order = ("apiVersion", "kind", "metadata")
     rest = {name: value for name, value in document.items() if name not in order}
     return {"apiVersion": document["apiVersion"], "kind": document["kind"], "metadata": _metadata(obj), **rest}
@@ -166,7 +164,6 @@ def _find_removed_paths(before: Any, after: Any, path: str = "") -> Iterator[str
 
 
 def decode_without_schema(obj: StoredObject) -> dict[str, Any]:
-    """Decode an object without its schema. All fields except the metadata are keyed by protobuf field number."""
     decoded = _decode_message(obj.body.content, max_depth=_MAX_DEPTH) or {}
     header = {"apiVersion": obj.api_version, "kind": obj.kind, "metadata": _metadata(obj)}
     return {
@@ -175,7 +172,6 @@ def decode_without_schema(obj: StoredObject) -> dict[str, Any]:
 
 
 def _decode_message(raw: bytes, *, max_depth: int) -> dict[int, Any] | None:
-    """Decode a protobuf message by field number, or return None if the bytes are not a valid message."""
     try:
         parts = list(iter_fields(raw))
     except MalformedProtobuf:
@@ -187,7 +183,6 @@ def _decode_message(raw: bytes, *, max_depth: int) -> dict[int, Any] | None:
 
 
 def _decode_value(value: int | bytes, *, max_depth: int) -> Any:
-    """Guess the type of a protobuf value, and decode it as a number, string, nested message or base64 data."""
     if isinstance(value, int):
         return to_int64(value)
     try:
@@ -216,16 +211,14 @@ class FieldChange:
 
 
 def diff_manifests(old: Document, new: Document) -> tuple[FieldChange, ...]:
-    """Compare two manifests field by field, ignoring fields that the API server and controllers manage.
+    """Compare two manifests, ignoring fields that the API server and controllers manage.
 
-    List items are matched by name if they have unique names, and otherwise by index. Reordering is reported as a change
-    to the list itself.
+    List items are matched by name if their names are unique, and otherwise by index.
     """
     return tuple(_diff_values("", _user_fields(old), _user_fields(new)))
 
 
 def _user_fields(document: Document) -> dict[str, Any]:
-    """Return the manifest without its status, API version and system-managed metadata."""
     metadata = {name: value for name, value in document["metadata"].items() if name not in _SYSTEM_METADATA}
     annotations = metadata.pop("annotations", None) or {}
     labels = metadata.pop("labels", None) or {}
@@ -256,7 +249,6 @@ def _diff_values(path: str, old: Any, new: Any) -> Iterator[FieldChange]:
 
 
 def _children(value: Any) -> dict[str, Any] | None:
-    """Return the children of a mapping or list of mappings, keyed by path segment, or None for any other value."""
     if isinstance(value, Mapping):
         return {str(name): part for name, part in value.items()}
     if not isinstance(value, list) or not all(isinstance(item, Mapping) for item in value):
@@ -268,7 +260,6 @@ def _children(value: Any) -> dict[str, Any] | None:
 
 
 def _mask_raw_protobuf(document: Document) -> dict[str, Any]:
-    """Mask potential secrets in an object that was decoded without a schema."""
     kind = str(document["kind"])
     path = _SENSITIVE_FIELDS.get(str(document["kind"]), ())
     is_sensitive = _SENSITIVE_KIND.search(kind) is not None
@@ -289,9 +280,6 @@ def _mask_raw_protobuf(document: Document) -> dict[str, Any]:
 
 
 def _mask_strings(value: Any, *, mask_all: bool, path: Sequence[int] = ()) -> Any:
-    """Recursively mask strings that look like secrets or are located under `path`, or all strings if `mask_all` is
-    set.
-    """
     if isinstance(value, list):
         return [_mask_strings(child, mask_all=mask_all, path=path) for child in value]
     if isinstance(value, Mapping):
@@ -305,10 +293,7 @@ def _mask_strings(value: Any, *, mask_all: bool, path: Sequence[int] = ()) -> An
 
 
 def mask_secrets(document: Document) -> dict[str, Any]:
-    """Return a copy of a manifest with Secret data masked.
-
-    Potential secrets in objects decoded without a schema are also masked. Other manifests are copied unchanged.
-    """
+    """Return a copy with Secret data masked, including potential secrets in objects decoded without a schema."""
     if _RAW_PROTOBUF_KEY in document:
         return {_RAW_PROTOBUF_KEY: _mask_raw_protobuf(document[_RAW_PROTOBUF_KEY])}
     if document.get("kind") != "Secret":
@@ -338,7 +323,6 @@ def secret_placeholder(value: Any) -> str:
 
 
 def mask_secret_changes(kind: str, changes: tuple[FieldChange, ...]) -> tuple[FieldChange, ...]:
-    """Mask the old and new values of any changes to a Secret's data."""
     if kind != "Secret":
         return changes
     result = []

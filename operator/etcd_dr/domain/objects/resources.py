@@ -86,15 +86,12 @@ class ApiResource:
 
     @property
     def label(self) -> str:
-        """The unambiguous resource name for kubectl, such as `deployments.apps`."""
         return f"{self.plural}.{self.group}" if self.group else self.plural
 
     def wrap(self, content: Any) -> StoredObject:
-        """Wrap a JSON document or protobuf message as an object of this resource type."""
         return StoredObject(self.api_version, self.kind, self.plural, ObjectBody(content))
 
     def path(self, namespace: str = "", name: str = "") -> str:
-        """Return the URL path of the collection, or of a single object if `name` is given."""
         base = f"/apis/{self.group}/{self.version}" if self.group else f"/api/{self.version}"
         # Names are escaped because a Role name may contain a question mark.
         scope = f"/namespaces/{quote(namespace, safe='')}" if self.is_namespaced and namespace else ""
@@ -113,13 +110,11 @@ class ApiResources:
             self._by_kind.setdefault((resource.group, resource.kind), []).append(resource)
 
     def for_kind(self, group: str, kind: str, *, version: str = "") -> ApiResource | None:
-        """Return the resource for a kind, preferring `version`, or None if the kind is not served."""
         group = _MOVED_KINDS.get(group, {}).get(kind, group)
         served = self._by_kind.get((group, kind), [])
         return next((resource for resource in served if resource.version == version), served[0] if served else None)
 
     def for_object(self, obj: StoredObject) -> ApiResource | None:
-        """Return the resource to restore an object through, or None if its kind is not served."""
         if obj.encrypted:
             # Only the key is readable. It contains the plural name, but omits built-in groups.
             for resource in self.all:
@@ -132,10 +127,7 @@ class ApiResources:
         return self.for_kind(obj.group, obj.kind, version=version)
 
     def listable(self) -> Iterable[ApiResource]:
-        """Yield the preferred version of each namespaced resource that supports list and create.
-
-        A kind that has moved between API groups is yielded only in its newest served group.
-        """
+        """Yield the preferred version of each namespaced resource that supports list and create."""
         for (group, kind), served in self._by_kind.items():
             if kind in _MOVED_KINDS.get(group, {}) and self.for_kind(group, kind) is not None:
                 continue
@@ -174,7 +166,6 @@ def convert_to_served_version(obj: StoredObject, resource: ApiResource) -> Store
 
 
 def convert_crd_to_v1(document: dict[str, Any]) -> dict[str, Any]:
-    """Convert a CRD to `apiextensions.k8s.io/v1`."""
     if document.get("apiVersion") == "apiextensions.k8s.io/v1":
         return document
     spec = dict(document.get("spec") or {})
@@ -278,5 +269,4 @@ def _require_message(value: int | bytes) -> bytes:
 
 
 def _renumber_fields(raw: bytes, numbers: Mapping[int, int]) -> bytes:
-    """Renumber the fields of a protobuf message, dropping any field that is not in `numbers`."""
     return b"".join(encode_field(numbers[number], value) for number, value in iter_fields(raw) if number in numbers)

@@ -81,10 +81,7 @@ class RestoreApproval(StrEnum):
 
 
 def reason_to_skip(obj: StoredObject, *, has_selector: Callable[[str, str], bool]) -> str:
-    """Return a message that explains why the object is skipped, or an empty string if it should be restored.
-
-    `has_selector(namespace, name)` must return whether that Service has a pod selector.
-    """
+    """Return why the object is skipped, or an empty string. `has_selector` takes a Service's namespace and name."""
     if obj.builtin_resource in _NEVER_RESTORED and not (obj.builtin_resource == "endpointslices" and not obj.owners):
         return _NEVER_RESTORED[obj.builtin_resource]
     controller = obj.controller
@@ -115,7 +112,6 @@ def _is_legacy_token(obj: StoredObject) -> bool:
 
 
 def third_party_finalizers(obj: StoredObject) -> tuple[str, ...]:
-    """Return the third-party finalizers that could block a later deletion of the object."""
     finalizers = obj.body.texts(METADATA, FINALIZERS)
     return tuple(
         finalizer for finalizer in finalizers if "/" in finalizer and not finalizer.startswith("kubernetes.io/")
@@ -123,7 +119,6 @@ def third_party_finalizers(obj: StoredObject) -> tuple[str, ...]:
 
 
 def creation_stage(obj: StoredObject) -> int:
-    """Return the earliest stage in which the object can be created. Its dependencies may delay it further."""
     return _STAGE_BY_RESOURCE.get(obj.builtin_resource, _DEFAULT_STAGE)
 
 
@@ -164,7 +159,6 @@ def is_adopted(obj: StoredObject) -> bool:
 
 
 def stateful_set_pvc_names(obj: StoredObject) -> tuple[str, ...]:
-    """Return the names of a StatefulSet's PVCs, one per replica and volume claim template."""
     if obj.builtin_kind != "StatefulSet":
         return ()
     templates = obj.body.parts(SPEC, ObjectField(4, "volumeClaimTemplates"))

@@ -40,7 +40,6 @@ _SHORT_NAMES = {
     "sts": "statefulsets",
     "svc": "services",
 }
-"""kubectl's short names for built-in resource types."""
 _BUILTIN_RESOURCES = frozenset(
     [
         "configmaps",
@@ -104,7 +103,6 @@ class ObjectSelector:
         return tuple(substring.encode() for substring in (*names, *groups) if substring)
 
     def may_match_key(self, key: bytes) -> bool:
-        """Return whether the object at `key` could match, using only a quick substring test."""
         if self.names:
             return any(substring in key for substring in self.key_substrings)
         return not self.namespaces or any(namespace.encode() in key for namespace in self.namespaces)
@@ -138,7 +136,6 @@ class ObjectSelector:
     def _matches_identity(
         self, namespace: str, object_name: str, crd_name: str, is_kind: Callable[[str], bool], *, is_namespace: bool
     ) -> bool:
-        """Apply the namespace, kind and name filters. `crd_name` is the object's resource type as PLURAL.GROUP."""
         if self.namespaces and namespace not in self.namespaces:
             is_selected_namespace = is_namespace and object_name in self.namespaces
             if namespace or not (self.names or is_selected_namespace):
@@ -153,7 +150,6 @@ class ObjectSelector:
 
 
 def _parent_resource(kind_name: str) -> str:
-    """Normalize any spelling of the Namespace or CRD kind to its plural resource name."""
     unqualified = kind_name.lower().partition(".")[
         0
     ]  # kubectl prints customresourcedefinition.apiextensions.k8s.io/NAME
@@ -173,7 +169,6 @@ def matches_kind(kind_name: str, obj: StoredObject) -> bool:
 
 
 def _key_matches_kind(kind_name: str, parsed_key: ParsedObjectKey) -> bool:
-    """Like `matches_kind`, but use only the object's key, which omits the group for most built-in kinds."""
     group = kind_name.lower().partition(".")[2]
     if (
         group
@@ -187,12 +182,10 @@ def _key_matches_kind(kind_name: str, parsed_key: ParsedObjectKey) -> bool:
 
 
 def _candidate_groups(suffix: str) -> tuple[str, str]:
-    """Return both interpretations of a kind's suffix: as GROUP, and as VERSION.GROUP with the version removed."""
     return suffix, _VERSION.sub("", suffix, count=1)
 
 
 def kind_display_names(kinds: Iterable[tuple[str, str]]) -> dict[tuple[str, str], str]:
-    """Return a display name for each (kind, group) pair, including the group only if the kind is ambiguous."""
     unique_kinds = set(kinds)
     group_counts = Counter(kind for kind, _ in unique_kinds)
     names = {}
@@ -203,7 +196,6 @@ def kind_display_names(kinds: Iterable[tuple[str, str]]) -> dict[tuple[str, str]
 
 
 def _candidate_resources(kind_name: str) -> tuple[str, ...]:
-    """Return the plural resource names that a user-supplied kind could refer to."""
     unqualified = kind_name.lower().partition(".")[0]
     return _plurals(_SHORT_NAMES.get(unqualified, unqualified))
 

@@ -24,7 +24,6 @@ _SERVICES = b"/services/specs/"
 _ENDPOINTS = b"/services/endpoints/"
 _SLICES = b"/endpointslices/"
 STALE_OBJECT_KEY_PARTS = (_ADDRESSES, _NODES, _WEBHOOKS, _SERVICES, _ENDPOINTS, _SLICES)
-"""Substrings that select the keys to pass to `find_stale_objects`."""
 _CONTROL_PLANE = ("node-role.kubernetes.io/control-plane", "node-role.kubernetes.io/master")
 _LABEL_SEARCH_BYTES = 16_384
 _LEASE_FIELD = 6  # mvccpb.KeyValue
@@ -37,9 +36,8 @@ def find_stale_objects(
 ) -> StaleKubernetesState:
     """Find the API server addresses, control-plane nodes and webhooks that may be stale after a restore.
 
-    `records` contains the live keys that match `STALE_OBJECT_KEY_PARTS`, under any cluster prefix. `leases` contains
-    the lease IDs in the database. A webhook is checked against the Services of its own cluster, and is not reported if
-    its Service is encrypted.
+    `records` contains the live keys that match `STALE_OBJECT_KEY_PARTS`. A webhook is not reported if its Service is
+    encrypted.
     """
     addresses: list[str] = []
     nodes: list[RecordedNode] = []
@@ -91,7 +89,6 @@ def _control_plane_node(obj: StoredObject | None) -> Iterator[RecordedNode]:
 def _find_blocking_webhooks(
     obj: StoredObject, service_records: Mapping[bytes, bytes], *, prefix: bytes
 ) -> Iterator[BlockingWebhook]:
-    """Yield the webhooks with `failurePolicy: Fail` whose Service is missing or has no ready endpoint."""
     if not obj.builtin_kind or not is_kubernetes_name(obj.name):
         return
     webhooks: Iterator[ObjectBody] = obj.body.parts(ObjectField(2, "webhooks"))
@@ -148,5 +145,4 @@ def _has_ready_endpoint(endpoint_slice: ObjectBody) -> bool:
 
 
 def _cluster_prefix(key: bytes) -> bytes:
-    """Return the cluster's key prefix, given the key of a webhook configuration."""
     return key[: key.rindex(_WEBHOOKS)].rpartition(b"/")[0]

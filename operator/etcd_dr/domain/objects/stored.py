@@ -79,7 +79,6 @@ class OwnerReference:
         return group_of(self.api_version)
 
     def document(self) -> dict[str, Any]:
-        """Return the reference in the JSON format of the Kubernetes API."""
         flags = {"controller": self.is_controller, "blockOwnerDeletion": self.blocks_deletion}
         identity = {"apiVersion": self.api_version, "kind": self.kind, "name": self.name, "uid": self.uid}
         return {**identity, **{name: True for name, is_set in flags.items() if is_set}}
@@ -120,7 +119,6 @@ class StoredObject:
 
     @property
     def builtin_resource(self) -> str:
-        """The resource name of a built-in object, or an empty string for a custom resource."""
         return self.resource if is_built_in_group(self.group) else ""
 
     @cached_property
@@ -185,7 +183,6 @@ class StoredObject:
 
     @property
     def controller(self) -> OwnerReference | None:
-        """The controlling owner, or None if the object has no controller."""
         return next((owner for owner in self.owners if owner.is_controller), None)
 
     @property
@@ -200,7 +197,6 @@ class StoredObject:
         return replace(self, body=body)
 
     def encoded(self, *, api_version: str = "") -> bytes:
-        """Encode the object as an API request body, optionally overriding its API version."""
         version = api_version or self.api_version
         if self.body.is_json:
             return json.dumps({**self.body.content, "apiVersion": version, "kind": self.kind}).encode()
@@ -209,7 +205,6 @@ class StoredObject:
 
 
 def group_of(api_version: str) -> str:
-    """Return the group of an API version such as `apps/v1`, or an empty string for `v1`."""
     return api_version.rpartition("/")[0]
 
 
@@ -263,7 +258,6 @@ def is_cluster_marker(key: bytes, value: bytes) -> bool:
 
 
 def encrypted_placeholder(parsed_key: ParsedObjectKey, encrypted: str, *, revision: int = 0) -> StoredObject:
-    """Build a placeholder for an encrypted object from its key. `encrypted` is the provider and encryption key name."""
     namespace, name = ("", *parsed_key.rest)[-2:]
     return StoredObject(
         api_version=f"{parsed_key.group}/" if parsed_key.group else "",
@@ -293,7 +287,6 @@ def _build_object(
 
 
 def _guess_kind(resource: str) -> str:
-    """Guess the kind of an encrypted object from its plural resource name."""
     known_kinds = {"configmaps": "ConfigMap", "endpoints": "Endpoints", "secrets": "Secret"}
     for plural, singular in (("ies", "y"), ("sses", "ss"), ("s", "")):
         if resource.endswith(plural):

@@ -75,8 +75,6 @@ class KeyChange(NamedTuple):
 
 @dataclass(slots=True)
 class ReplayTransaction:
-    """The handle of a `KeyStates.transaction` block. Set `should_commit` to keep the changes."""
-
     should_commit: bool = False
 
 
@@ -136,7 +134,6 @@ class KeyStates:
         return self.known[key] is None if key in self.known else self.is_complete and key not in self._uncertain_keys
 
     def _evaluate_conditions(self, conditions: Iterable[WalCompare]) -> bool | None:
-        """Return whether all conditions are true, or None if that cannot be determined."""
         results = {self._evaluate_condition(condition) for condition in conditions}
         if False in results:
             return False
@@ -189,7 +186,6 @@ class KeyStates:
         return changes
 
     def _executed_operations(self, step: WalOperation) -> Sequence[WalOperation]:
-        """Return the operations in the executed branches of a request that is known to have written."""
         if not isinstance(step, WalTxn):
             return [step]
         if step.otherwise and (not step.then or self._evaluate_conditions(step.conditions) is False):
@@ -231,7 +227,6 @@ class KeyStates:
         return KeyChange(revision, put.key, state)
 
     def _deleted_keys(self, step: WalDelete | WalLeaseRevoke) -> Iterator[bytes]:
-        """Yield the known keys that a deletion or lease revocation removes."""
         if isinstance(step, WalLeaseRevoke):
             for key in self._keys_by_lease.get(step.lease, ()):
                 if (state := self.known.get(key)) is not None and state.lease == step.lease:
@@ -256,7 +251,6 @@ class KeyStates:
                 self._alarms.discard((step.member, step.kind))
 
     def mark_uncertain(self, step: WalOperation, revision: int) -> list[KeyChange]:
-        """Discard the state of the keys that a request may have changed, and return an uncertain change for each."""
         keys = sorted(set(request_keys(step)))
         for key in keys:
             self._save_for_undo(key)
@@ -305,7 +299,6 @@ class KeyStates:
 
 
 def flatten_operations(step: WalOperation) -> Iterator[WalOperation]:
-    """Yield the individual operations of a request, including both branches of a transaction."""
     if isinstance(step, WalTxn):
         for operation in (*step.then, *step.otherwise):
             yield from flatten_operations(operation)
@@ -314,12 +307,10 @@ def flatten_operations(step: WalOperation) -> Iterator[WalOperation]:
 
 
 def request_keys(step: WalOperation) -> Iterator[bytes]:
-    """Yield the keys of all puts and deletes in a request, including both branches of a transaction."""
     return (operation.key for operation in flatten_operations(step) if isinstance(operation, WalPut | WalDelete))
 
 
 def _any_or_unknown(results: Iterable[bool | None]) -> bool | None:
-    """Return the logical OR of the results, treating None as unknown."""
     distinct = set(results)
     if True in distinct:
         return True
@@ -351,7 +342,6 @@ def replay_wal(
 ) -> WalReplayResult:
     """Replay WAL requests, updating `keys` in place, and return the changes.
 
-    Pass the revisions before and after the requests as `start_revision` and `end_revision` if they are known.
     `load_revisions` is called only if the key state alone cannot determine every result.
     """
     for alarm in _initial_alarms(steps):
@@ -488,7 +478,6 @@ class _RevisionInference:
         return is_stale and not txn.otherwise
 
     def _track(self, step: WalOperation, index: int, *, is_certain: bool) -> None:
-        """Track the latest put of each key, and which keys exist regardless of the request's result."""
         if isinstance(step, WalPut):
             self._last_put_index[step.key] = index
             if step.lease == 0:
@@ -591,8 +580,6 @@ def _select_consistent_anchors(
 
 @dataclass(slots=True)
 class _WalReplayer:
-    """Replays the requests between anchors and accumulates the changes."""
-
     steps: Sequence[WalOperation]
     keys: KeyStates
     writers: Collection[int]
@@ -663,7 +650,6 @@ class _WalReplayer:
         return results
 
     def apply(self, first: int, results: Sequence[bool | None], *, after: int, count_uncertain: bool = False) -> None:
-        """Apply the requests whose result is True, and mark keys as uncertain for requests whose result is None."""
         revision = after
         is_uncertain = False
         for index, result in enumerate(results, first):

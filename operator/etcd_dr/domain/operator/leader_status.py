@@ -118,7 +118,6 @@ class LeaderStatus(BaseModel):
 
     @classmethod
     def decode(cls, text: str) -> LeaderStatus | None:
-        """Return the status, or None if the text is empty or invalid."""
         try:
             return cls.model_validate_json(text)
         except ValidationError:
@@ -126,7 +125,6 @@ class LeaderStatus(BaseModel):
 
 
 def digest_store_contents(catalog: Catalog, *records: object) -> str:
-    """Return a digest of the snapshots, their verification results and pins, and any additional `records`."""
     digest = sha256(repr((catalog.unreadable, catalog.vanished, records)).encode())
     for snapshot in catalog.all_snapshots:
         verifications = sorted(

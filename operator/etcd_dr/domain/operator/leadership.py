@@ -99,7 +99,6 @@ class Candidacy:
         )
 
     def after_write(self, record: LeaseRecord, *, started_at: float, at: float) -> Candidacy:
-        """Return the view after this replica successfully wrote `record`."""
         renewed_at = started_at if record.holder == self.me else None
         return replace(self, record=record, observed_at=at, renewed_at=renewed_at)
 
@@ -110,7 +109,6 @@ class Candidacy:
         return self.renewed_at is not None and now - self.renewed_at < self.timings.renew_deadline_seconds
 
     def has_lapsed(self, now: float) -> bool:
-        """Return whether a term that is still open has missed its renewal deadline."""
         return self.renewed_at is not None and not self.leads(now)
 
     def free_seconds(self, now: float) -> float | None:
@@ -123,18 +121,15 @@ class Candidacy:
         return expired_for if expired_for >= 0 else None
 
     def holder(self, now: float) -> str:
-        """Return the last known holder, or an empty string if the lease is free."""
         if self.leads(now):
             return self.me
         is_held = self.observed_at is not None and self.free_seconds(now) is None
         return self.record.holder if is_held and self.record is not None and self.record.holder != self.me else ""
 
     def renewal(self, wall_time: datetime) -> LeaseRecord:
-        """Return the record that renews the current term."""
         return replace(self._current, renewed_at=wall_time)
 
     def acquisition(self, wall_time: datetime) -> LeaseRecord:
-        """Return the record that starts a new term and clears any handover request."""
         current = self._current
         return replace(
             current,
@@ -147,14 +142,10 @@ class Candidacy:
         )
 
     def release(self, wall_time: datetime) -> LeaseRecord:
-        """Return the record that releases the lease.
-
-        A handover request is preserved so that the requesting replica has priority.
-        """
+        """Return the record that releases the lease. It keeps any handover request, so the requester has priority."""
         return replace(self._current, holder="", renewed_at=wall_time)
 
     def handover_request(self) -> LeaseRecord:
-        """Return the record that requests a handover without changing the heartbeat."""
         return replace(self._current, wanted_by=self.me)
 
     @property
@@ -175,7 +166,6 @@ class LeaseDistribution:
 
     @classmethod
     def from_candidacies(cls, candidacies: Iterable[Candidacy], *, me: str, now: float) -> LeaseDistribution:
-        """Count the leases of this replica and of every replica that holds or has requested a lease."""
         views = tuple(candidacies)
         counts: Counter[str] = Counter()
         replicas = {me}
@@ -189,7 +179,6 @@ class LeaseDistribution:
 
     @property
     def fair_share(self) -> int:
-        """The number of leases per replica, rounded up."""
         return ceil(self.lease_count / len(self.counts))
 
     @property
@@ -215,7 +204,6 @@ def may_acquire(candidacy: Candidacy, spread: LeaseDistribution, *, now: float, 
 
 
 def should_release_lease(candidacy: Candidacy, spread: LeaseDistribution, *, now: float) -> bool:
-    """Return whether a replica with at least two fewer leases has requested this lease."""
     wanted_by = candidacy.record.wanted_by if candidacy.record is not None else ""
     is_requested = candidacy.leads(now) and wanted_by not in ("", candidacy.me)
     return is_requested and spread.local_count > spread.counts.get(wanted_by, 0) + 1
@@ -242,7 +230,6 @@ def choose_leases_to_request(
 
 
 def _has_surplus(counts: dict[str, int], holder: str, me: str) -> bool:
-    """Return whether `holder` has at least two more leases than this replica."""
     return holder != me and counts.get(holder, 0) > counts[me] + 1
 
 
@@ -257,10 +244,6 @@ def sort_for_replica(candidacies: Iterable[Candidacy], me: str) -> tuple[Candida
 
 
 def lease_name(group: str, cluster: str) -> str:
-    """Return the name of a cluster's lease.
-
-    A cluster name that is not valid in Kubernetes is sanitized and given a hash suffix.
-    """
     if "_" not in cluster and "-." not in cluster and ".-" not in cluster:
         return f"{group}-{cluster}"
     suffix = sha256(cluster.encode()).hexdigest()[:10]

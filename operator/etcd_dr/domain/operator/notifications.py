@@ -76,7 +76,6 @@ class NotificationItem:
 
     @property
     def summary(self) -> str:
-        """The condition's summary, prefixed with the affected member if there is one."""
         return f"{self.condition.member}: {self.condition.summary}" if self.condition.member else self.condition.summary
 
 
@@ -91,18 +90,15 @@ class Notification:
 
     @property
     def is_firing(self) -> bool:
-        """Whether the message contains an unresolved condition."""
         return any(item.change is not ConditionChange.RESOLVED for item in self.items)
 
     @property
     def severity(self) -> Severity:
-        """The highest severity of the unresolved conditions, or `ok` if all are resolved."""
         severities = (item.condition.severity for item in self.items if item.change is not ConditionChange.RESOLVED)
         return max(severities, key=lambda severity: severity.rank, default=Severity.OK)
 
     @property
     def title(self) -> str:
-        """A one-line summary of the message."""
         if self.is_test:
             return "etcd-dr: this is a test notification, no action is required"
         active = [item for item in self.items if item.change is not ConditionChange.RESOLVED]
@@ -123,9 +119,8 @@ def collect_conditions(
 ) -> tuple[Finding, ...]:
     """Return a cluster's active conditions without duplicates, most severe first.
 
-    Inputs that are None are not known yet and produce no conditions. `failures` is the number of consecutive failed
-    scheduled snapshots. Set `is_catching_up` while the first snapshot after downtime is pending, to suppress the
-    findings that this snapshot will resolve.
+    `failures` counts consecutive failed scheduled snapshots. `is_catching_up` suppresses the findings that the first
+    snapshot after downtime will resolve.
     """
     conditions = [
         finding
@@ -155,7 +150,6 @@ def collect_conditions(
 
 
 def runbook_page(code: str) -> str:
-    """Return the file name in docs/runbooks for a condition code."""
     family = code.partition(".")[0]
     return f"{_RUNBOOK_PAGES.get(code) or _RUNBOOK_PAGES.get(family, _DEFAULT_RUNBOOK_PAGE)}.md"
 
@@ -192,7 +186,6 @@ class ReceiverPreferences:
     repeat: timedelta | None = timedelta(hours=4)
 
     def wants(self, cluster: str, condition: Finding) -> bool:
-        """Return whether the condition passes the receiver's filters. Severity `unknown` passes any severity filter."""
         is_severe_enough = condition.severity.rank >= self.min_severity.rank or condition.severity is Severity.UNKNOWN
         return is_severe_enough and (not self.clusters or cluster in self.clusters)
 
@@ -217,8 +210,6 @@ NotificationLedger = Mapping[ConditionKey, NotificationLedgerEntry]
 
 @dataclass(frozen=True, slots=True)
 class NotificationDecision:
-    """The updated ledger, the updates to send, and the time of the next evaluation."""
-
     ledger: NotificationLedger
     updates: tuple[tuple[ConditionChange, NotificationLedgerEntry], ...]
     next_check_at: datetime | None

@@ -11,8 +11,6 @@ from etcd_dr.domain.recovery.candidate import RecoveryMethod
 
 
 class _RecoveryResourceModel(BaseModel):
-    """Base class for the parts of an EtcdRecovery resource, which are serialized with camelCase keys."""
-
     model_config = ConfigDict(frozen=True, alias_generator=to_camel, validate_by_name=True, serialize_by_alias=True)
 
 
@@ -51,7 +49,6 @@ class RecoverySpec(RecoveryPlanSpec):
 
     @property
     def plan_options(self) -> dict[str, Any]:
-        """The values of the fields that determine the recovery plan."""
         return {name: getattr(self, name) for name in RecoveryPlanSpec.model_fields}
 
 
@@ -131,5 +128,4 @@ class RecoveryResourceDetails(_RecoveryResourceModel):
         return self.model_copy(update=changes)
 
     def with_observed_spec(self, **spec_fields: object) -> RecoveryResourceDetails:
-        """Return a copy that records the given spec values as already processed."""
         return self.replace(observed_spec=self.observed_spec.model_copy(update=spec_fields))

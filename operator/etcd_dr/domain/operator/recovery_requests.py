@@ -115,7 +115,6 @@ def next_recovery_action(request: RequestResource) -> RecoveryRequestAction:
 
 
 def _next_approval_action(request: RequestResource) -> RecoveryRequestAction:
-    """Return the next action for a valid request whose recovery has not started."""
     spec = spec_of(request)
     details = details_of(request)
     observed = details.observed_spec
@@ -149,7 +148,6 @@ def outdated_plan_reason(request: RequestResource, plan: Plan | None, *, now: da
 
 
 def find_blocking_entry(entries: Sequence[JournalEntry]) -> JournalEntry | None:
-    """Return the journal entry at which the recovery failed or paused for a manual step, or None if it did neither."""
     if entries and MonitoredRecovery.of(entries, lock=None).state is MonitoredRecoveryState.FAILED:
         return next(entry for entry in reversed(entries) if entry.kind is EntryKind.FAILED)
     return entries[-1] if entries and entries[-1].kind is EntryKind.STOPPED and entries[-1].step else None
@@ -166,10 +164,6 @@ def _retry_command(request: RequestResource) -> str:
 
 
 def _selection_command(request: RequestResource, candidate: Candidate) -> str:
-    """Return the `kubectl patch` command that selects a recovery candidate.
-
-    The patch converts the candidate's CLI flags to spec fields and clears the fields of any previous selection.
-    """
     current_spec = spec_of(request).model_dump(exclude_defaults=True)
     spec_fields: dict[str, Any] = {key: None for key in _CANDIDATE_FIELDS if key in current_spec}
     for flag, *values in map(shlex.split, candidate.command.split(" --")[1:]):
@@ -191,7 +185,6 @@ def _selection_command(request: RequestResource, candidate: Candidate) -> str:
 def assessment_fields(
     request: RequestResource, assessment: Assessment, candidates: Sequence[Candidate]
 ) -> dict[str, object]:
-    """Return the status fields that report an assessment and the available recovery methods."""
     assessment_status = RecoveryResourceAssessment(
         at=assessment.assessed_at,
         quorum=assessment.quorum.value,
@@ -230,7 +223,6 @@ def assessment_fields(
 
 
 def plan_fields(plan: Plan) -> dict[str, object]:
-    """Return the status fields that describe a new plan."""
     chosen = plan.chosen
     discarded = (f"discarded changes: {line}" for line in (chosen.given_up.lines if chosen.given_up else ()))
     trusted = (f"snapshot {snapshot_id} has no trusted signature" for snapshot_id in plan.trusted_unsigned)
@@ -249,7 +241,6 @@ def plan_fields(plan: Plan) -> dict[str, object]:
 
 
 def progress_fields(plan: Plan, entries: Sequence[JournalEntry]) -> dict[str, object]:
-    """Return the status fields that report the progress of a plan."""
     status = RecoveryStatus.of(plan, entries)
     steps = tuple(
         RecoveryResourceStep(title=step.title, state=step.state, node=step.node, seconds=step.seconds)
@@ -278,7 +269,6 @@ def summarize_report(report: RecoveryReport, warnings: Sequence[str], *, is_fini
 def awaiting_approval_status(
     request: RequestResource, details: RecoveryResourceDetails, *, is_new: bool
 ) -> RequestStatus:
-    """Return the status of a plan that awaits approval, with the reason why it is not approved yet."""
     approved_digest = spec_of(request).approved
     digest = details.plan.digest if details.plan else ""
     reason = "NotApproved"
@@ -301,14 +291,12 @@ def awaiting_approval_status(
 
 
 def blocked_status(request: RequestResource, details: RecoveryResourceDetails, failure: Failure) -> RequestStatus:
-    """Return the status of a recovery that cannot start because it has no usable plan."""
     retry_hint = hint("To run the assessment again, run:", ShellCommand(_retry_command(request)))
     details = details.replace(plan=None, steps=(), progress="", next_step=hint(failure.next_step, retry_hint))
     return recovery_status(RequestPhase.BLOCKED, details, failure=replace(failure, next_step=""))
 
 
 def stopped_status(request: RequestResource, details: RecoveryResourceDetails, failure: Failure) -> RequestStatus:
-    """Return the status of a started recovery that is paused until the user retries or aborts it."""
     retry = _retry_command(request)
     abort = patch_command(request, {"abort": True})
     is_aborting = details.observed_spec.abort
@@ -358,7 +346,6 @@ def recovery_status(
     failure: Failure | None = None,
     approval: RequestCondition | None = None,
 ) -> RequestStatus:
-    """Build a status and derive its Accepted, Planned, Approved, Recovered and Failed conditions from the phase."""
     return RequestStatus(
         phase, tuple(_build_conditions(phase, details, failure, approval)), failure=failure, recovery=details
     )

@@ -238,7 +238,6 @@ def decide_request_action(
 
 
 def request_expiry(request: RequestResource, *, ttl: timedelta) -> datetime | None:
-    """Return when a finished request's TTL expires, or None for an unfinished request or a record."""
     if request.is_record or request.phase is None or not request.phase.is_final or request.finished_at is None:
         return None
     return request.finished_at + (ttl if request.ttl is None else request.ttl)
@@ -256,10 +255,7 @@ class RecordChanges:
 def plan_records(
     catalog: Catalog, resources: Iterable[RequestResource], *, store: str, limit: int, now: datetime
 ) -> RecordChanges:
-    """Return the changes that synchronize a cluster's EtcdSnapshot resources with its catalog.
-
-    Resources that belong to other clusters are ignored.
-    """
+    """Return the changes that synchronize a cluster's EtcdSnapshot resources with its catalog."""
     cluster_resources = [resource for resource in resources if resource.cluster == catalog.cluster]
     request_uids = {resource.uid for resource in cluster_resources if not resource.is_record}
     newest = reversed(catalog.all_snapshots[-limit:] if limit else ())
@@ -269,7 +265,6 @@ def plan_records(
     records = {_snapshot_id(resource): resource for resource in cluster_resources if resource.is_record}
 
     def should_keep(record: RequestResource) -> bool:
-        """Return whether the record is needed and is not a duplicate. A record without a status gets a grace period."""
         if record.result is None:
             return now - record.created_at < _NEW_RECORD_GRACE
         return _snapshot_id(record) in wanted and records[_snapshot_id(record)].uid == record.uid
@@ -289,7 +284,6 @@ def plan_records(
 def _find_outdated_requests(
     catalog: Catalog, requests: Iterable[RequestResource], *, store: str
 ) -> Iterator[tuple[RequestResource, Snapshot]]:
-    """Yield each completed request whose status no longer matches its snapshot, together with that snapshot."""
     by_id = {str(snapshot.id): snapshot for snapshot in catalog.all_snapshots}
     for request in requests:
         if request.is_record or request.phase is not RequestPhase.COMPLETED:
@@ -304,7 +298,6 @@ def _snapshot_id(request: RequestResource) -> str:
 
 
 def running_status(*, claimed_by: str, at: datetime) -> RequestStatus:
-    """Return the status that claims a request."""
     return RequestStatus(RequestPhase.RUNNING, (_accepted_condition(claimed_by),), claimed_by=claimed_by, started_at=at)
 
 
@@ -316,7 +309,6 @@ def released_status(*, message: str) -> RequestStatus:
 
 
 def rejected_status(*, reason: str, message: str, at: datetime) -> RequestStatus:
-    """Return the status that permanently rejects a request."""
     failure = Failure(
         "request.refused",
         message,
@@ -330,7 +322,6 @@ def rejected_status(*, reason: str, message: str, at: datetime) -> RequestStatus
 
 
 def failed_status(request: RequestResource, failure: Failure, *, at: datetime) -> RequestStatus:
-    """Return the status of a request that started and then failed."""
     reason = condition_reason(failure.code)
     condition_name = "Stored" if request.kind is RequestKind.SNAPSHOT else "Passed"
     conditions = (
@@ -344,7 +335,6 @@ def failed_status(request: RequestResource, failure: Failure, *, at: datetime) -
 def snapshot_completed_status(
     request: RequestResource, snapshot: Snapshot, *, store: str, at: datetime, catalog: Catalog | None = None
 ) -> RequestStatus:
-    """Return the status of a request whose snapshot was stored, whether or not it passed verification."""
     conditions = (
         _accepted_condition(request.claimed_by),
         *_snapshot_conditions(snapshot, store=store),
@@ -355,7 +345,6 @@ def snapshot_completed_status(
 
 
 def snapshot_record_status(snapshot: Snapshot, *, store: str, catalog: Catalog | None = None) -> RequestStatus:
-    """Return the status of a record that mirrors a stored snapshot."""
     return RequestStatus(
         RequestPhase.COMPLETED,
         _snapshot_conditions(snapshot, store=store),
@@ -374,10 +363,7 @@ def drill_completed_status(
     at: datetime,
     not_recorded: str | None = None,
 ) -> RequestStatus:
-    """Return the status of a drill that ran to completion, whether or not it passed.
-
-    If the result could not be saved in the store, `not_recorded` gives the reason.
-    """
+    """Return the status of a completed drill. `not_recorded` is the reason why its result was not stored."""
     passed = {VerificationResult.PASSED: True, VerificationResult.FAILED: False}.get(verification.result)
     message = (
         f"the result could not be saved in the store ({not_recorded}): {verification.detail}"
@@ -405,7 +391,6 @@ def drill_completed_status(
 
 
 def build_snapshot_result(snapshot: Snapshot, *, store: str, catalog: Catalog | None = None) -> SnapshotRequestResult:
-    """Return the status fields of a stored snapshot. A caution is included only if `catalog` is given."""
     caution = catalog.cautions.get(snapshot.summary.id) if catalog is not None else None
     newest = snapshot.newest_verifications
     return SnapshotRequestResult(
@@ -439,7 +424,6 @@ def _verification_label(snapshot: Snapshot) -> str:
 
 
 def condition_reason(code: str) -> str:
-    """Convert an error code to a condition reason, such as `etcd.no_usable_member` to `EtcdNoUsableMember`."""
     return "".join(part.capitalize() for part in code.replace(".", "_").split("_"))
 
 

@@ -32,7 +32,6 @@ SUMS_NAME = "SHA256SUMS"
 FACTS_NAME = "kit.json"
 SCRIPT_NAME = "moment.py"
 NODES_CHECK = "nodes"
-"""The name of the node access check, which reports a warning if access could not be tested."""
 RECREATE_KIT_HINT = hint("Create the kit again:", ShellCommand("etcd-dr kit create DIRECTORY"))
 
 
@@ -88,13 +87,11 @@ class KitArchive:
     """A self-contained etcd-dr archive for machines without Python, etcd binaries or network access."""
 
     name: str
-    """The file name, such as `etcd-dr-0.1.0-linux-amd64.tar.gz`."""
     etcd_minors: tuple[str, ...]
     unpacked_bytes: int
 
     @property
     def directory(self) -> str:
-        """The top-level directory in the archive."""
         return self.name.partition("-linux-")[0]
 
 
@@ -104,7 +101,6 @@ class KitFacts:
 
     cluster: str
     store_url: str
-    """The store URL that is written to kit.json."""
     store_argument: str
     """The store URL as a shell argument for `--store`, including the endpoint."""
     created_at: datetime
@@ -125,7 +121,6 @@ class KitFacts:
     signers: tuple[Signer, ...] = ()
     """The trusted signers. If this is empty, snapshots are accepted without a signature check."""
     platform: str = "etcd"
-    """The platform that runs etcd, according to the newest verified snapshot."""
     covered_until: datetime | None = None
     """The end of the change log when the kit was created, or None if changes are not recorded."""
     server: DistributionServer | None = None
@@ -134,13 +129,11 @@ class KitFacts:
 
 
 def worst_result(checks: Sequence[KitCheck]) -> KitResult:
-    """Return the most severe result among the checks. Skipped checks count as passed."""
     results = {check.result for check in checks}
     return next((result for result in (KitResult.FAILED, KitResult.WARNING) if result in results), KitResult.PASSED)
 
 
 def check_from_evaluation(name: str, evaluation: BackupEvaluation) -> KitCheck:
-    """Convert a snapshot or drill evaluation to a passed check or a warning."""
     return (passed_check if evaluation.is_ok else warning_check)(name, evaluation.summary, evaluation.next_step)
 
 
@@ -227,8 +220,7 @@ def check_other_keys(
 ) -> KitCheck | None:
     """Check that the available keys can decrypt all retained snapshots. Return None if there is nothing to report.
 
-    The key of snapshot `tested_id` is skipped because a separate check covers it. `retention_of` returns how long the
-    snapshots that require a given key will be retained.
+    The key of snapshot `tested_id` is skipped because a separate check covers it.
     """
     missing_keys = needed_keys(snapshots, keys)
     other_keys = [key for key in missing_keys if tested_id not in key.snapshot_ids]
@@ -248,7 +240,6 @@ def check_other_keys(
 
 
 def check_topology(kit_urls: Sequence[str], snapshot_urls: Sequence[str]) -> KitCheck:
-    """Compare the peer URLs recorded in the kit with those in the newest snapshot."""
     removed = sorted(set(kit_urls) - set(snapshot_urls))
     added = sorted(set(snapshot_urls) - set(kit_urls))
     if not removed and not added:
@@ -262,5 +253,4 @@ def check_topology(kit_urls: Sequence[str], snapshot_urls: Sequence[str]) -> Kit
 
 
 def allowed_signers(signers: Sequence[Signer]) -> str:
-    """Return the contents of an OpenSSH `allowed_signers` file, with one line per key."""
     return "".join(f"{principal(signer.name)} {signer.key}\n" for signer in signers)

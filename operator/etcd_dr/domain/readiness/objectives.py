@@ -33,7 +33,6 @@ from etcd_dr.hints import ShellCommand, hint
 AT_RISK_SHARE = 0.8
 """The fraction of an objective at which it is considered at risk when no better forecast is available."""
 RECORD_CHANGES = "changes: {enabled: true}"
-"""The configuration line that enables the change log, which reduces potential data loss to seconds."""
 
 _DURATION_SAMPLE_COUNT = 5
 _SNAPSHOT_NOW = hint("Take a snapshot now:", ShellCommand("etcd-dr snapshot save"))
@@ -64,7 +63,7 @@ class ObjectiveStatus(StrEnum):
 
     @property
     def exit_status(self) -> int:
-        """The Nagios-style exit status: 0 for met or unset, 1 for at risk, 2 for broken and 3 for unknown."""
+        """The Nagios-style exit status."""
         return {"at-risk": 1, "broken": 2, "unknown": 3}.get(self.value, 0)
 
 
@@ -82,7 +81,6 @@ class ScheduleForecast:
     is_external: bool = False
 
     def snapshot_hint(self, default_hint: str) -> str:
-        """Return `default_hint`, or a hint to check the external tool if that tool takes the snapshots."""
         return EXTERNAL_TOOL_HINT if self.is_external else default_hint
 
 
@@ -113,7 +111,6 @@ class RpoStatus:
 
     @property
     def schedule_is_too_slow(self) -> bool:
-        """Whether the schedule would breach the RPO even if every run succeeded."""
         return (
             self.objective is not None
             and self.max_scheduled_loss is not None
@@ -221,7 +218,6 @@ def _change_log_rpo_status(
 
 
 def _typical_snapshot_duration(catalog: Catalog) -> timedelta:
-    """Return the median time to take and verify a snapshot, based on recent snapshots that were not imported."""
     recent = [snapshot.summary for snapshot in catalog.snapshots if snapshot.summary.source_kind != "import"][
         -_DURATION_SAMPLE_COUNT:
     ]
@@ -283,7 +279,6 @@ class RtoStatus:
 
 
 def evaluate_rto(catalog: Catalog, objective: timedelta | None) -> RtoStatus:
-    """Evaluate the expected time to restore the newest verified snapshot against the RTO."""
     newest = catalog.newest_verified
     if newest is None:
         return RtoStatus(
@@ -361,7 +356,6 @@ def _estimate_rto(newest: Snapshot, objective: timedelta | None) -> RtoStatus:
 
 
 def _reference_drill(catalog: Catalog) -> tuple[Snapshot, DrillRecord, datetime] | None:
-    """Return the newest successful drill that measured a full restore, or else the newest that skipped the download."""
     without_fetching = None
     for snapshot, verification in catalog.drills:
         record = verification.drill
@@ -406,7 +400,6 @@ class ObjectivesReport:
 
     @property
     def status(self) -> ObjectiveStatus:
-        """The worse of the RPO status and the RTO status."""
         order = ("broken", "at-risk", "unknown", "met", "unset")
         return min(self.rpo.status, self.rto.status, key=order.index)
 
@@ -424,10 +417,7 @@ def evaluate_objectives(
 ) -> ObjectivesReport:
     """Evaluate the RPO, the RTO and past RPO compliance.
 
-    `policy` determines which snapshots retention may have deleted. None means that it deletes nothing. No snapshot
-    newer than `complete_since` has been deleted. `monitored_since` is when the first snapshot was due.
-
-    If an objective is not configured, its figures are still computed, and its status is `UNSET`.
+    A `policy` of None means that retention deletes nothing. No snapshot newer than `complete_since` has been deleted.
     """
     history = None
     if objectives.rpo is not None:

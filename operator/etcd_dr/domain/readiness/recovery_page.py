@@ -20,7 +20,6 @@ _REVISION_BUMP = 1_000_000_000
 
 
 def render_recovery_page(facts: KitFacts) -> str:
-    """Render the recovery instructions for the kit's RECOVER.md file."""
     return "\n".join(
         [
             *_introduction(facts),
@@ -175,7 +174,6 @@ def _distribution_section(server: DistributionServer) -> Iterator[str]:
 
 
 def _list_item(step: str) -> str:
-    """Return a hint as the Markdown body of a numbered list item, with its commands in code blocks."""
     blocks: list[str] = []
     for is_command, parts in groupby(hint_parts(step), key=lambda part: isinstance(part, ShellCommand)):
         lines = [part.text if isinstance(part, ShellCommand) else part for part in parts]

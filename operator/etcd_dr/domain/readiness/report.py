@@ -58,7 +58,6 @@ class Month:
 
     @property
     def name(self) -> str:
-        """The display name, such as `December 2026`."""
         return f"{month_name[self.number]} {self.year}"
 
     @property
@@ -83,7 +82,6 @@ class Month:
         return self.start <= timestamp < self.end
 
     def days(self) -> Iterator[tuple[datetime, datetime]]:
-        """Yield the start and end of each day. A day with a daylight saving time change has 23 or 25 hours."""
         number = 1
         start = self.start
         while start < self.end:
@@ -93,7 +91,6 @@ class Month:
             start = end
 
     def local(self, timestamp: datetime) -> datetime:
-        """Convert a timestamp to the month's time zone."""
         return timestamp.astimezone(ZoneInfo(self.time_zone))
 
     def _midnight(self, day: int) -> datetime:
@@ -101,7 +98,6 @@ class Month:
 
     @classmethod
     def of(cls, timestamp: datetime, time_zone: str) -> Month:
-        """Return the month that contains `timestamp`."""
         local = timestamp.astimezone(ZoneInfo(time_zone))
         return cls(local.year, local.month, time_zone)
 
@@ -124,7 +120,6 @@ class Month:
 
 
 def _parse_year_and_month(text: str, current: Month) -> tuple[int, int]:
-    """Return the year and month number, or (0, 0) if the format is not recognized."""
     if match := _YEAR_FIRST.fullmatch(text):
         return int(match[1]), int(match[2])
     if match := _YEAR_LAST.fullmatch(text):
@@ -159,16 +154,13 @@ class ReportSigner:
         return f'{self.name} namespaces="{REPORT_SIGNATURE_NAMESPACE}" {self.key}'
 
     def command(self, file: str) -> str:
-        """Return the Linux or macOS command that verifies `file` against the `.sig` file next to it."""
         return f"ssh-keygen -Y verify -f {ALLOWED_SIGNERS_NAME} -I {self.name} -n {REPORT_SIGNATURE_NAMESPACE} -s {file}.sig < {file}"
 
     def windows_command(self, file: str) -> str:
-        """Return the signature verification command for Windows."""
         return f'cmd /c "{self.command(file)}"'
 
 
 def with_signer(signers: str, signer: ReportSigner) -> str:
-    """Return the contents of an `allowed_signers` file with `signer` appended, unless it is already listed."""
     lines = signers.splitlines()
     if signer.line not in lines:
         lines.append(signer.line)
@@ -213,14 +205,8 @@ class ReportSettings:
 class MonthFacts:
     """The data read from the store for one month and the time just before and after it.
 
-    Attributes:
-    - `removed`: The deletion records of snapshots.
-    - `drills`: Every drill in the month with its snapshot ID, including drills superseded by later ones.
-    - `retained_times`: The timestamps of all snapshots still in the store.
-    - `deletions_recorded_since`: When the store started to record deletions.
-    - `monitored_since`: When the cluster took ownership of its prefix in the store.
-    - `external_backups`: The ledger of backup files created by another tool.
-    - `changes`: The current change log.
+    `drills` includes superseded drills, and `retained_times` covers all snapshots still in the store. `monitored_since`
+    is when the cluster took ownership of its prefix.
     """
 
     month: Month
@@ -256,8 +242,6 @@ class ReportedDrill:
 
 @dataclass(frozen=True, slots=True)
 class DailySnapshotCount:
-    """The number of snapshots taken on one day, and how many of them are verified."""
-
     start: datetime
     taken: int
     verified: int
@@ -324,12 +308,10 @@ class MonthlyReport:
 
     @property
     def gaps(self) -> tuple[RpoGap, ...]:
-        """The periods in which the potential data loss exceeded the limit."""
         return tuple(period for period in self.history.gaps if period.is_known) if self.history is not None else ()
 
     @property
     def unknown(self) -> tuple[RpoGap, ...]:
-        """The periods for which there is no evidence of backup coverage."""
         return tuple(period for period in self.history.gaps if not period.is_known) if self.history is not None else ()
 
     @property
@@ -352,7 +334,6 @@ class MonthlyReport:
 
     @property
     def summary(self) -> str:
-        """A short explanation of the verdict, including any gaps in coverage."""
         if not self.taken:
             return self._no_backups_summary
         headline = "Backups were taken, verified and restored"
@@ -396,7 +377,6 @@ class MonthlyReport:
 
     @property
     def remarks(self) -> tuple[str, ...]:
-        """Sentences that explain the limitations of this report."""
         return tuple(self._describe_limitations())
 
     def _describe_limitations(self) -> Iterator[str]:

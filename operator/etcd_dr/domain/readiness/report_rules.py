@@ -87,17 +87,14 @@ class _ReportedSnapshot:
 
 
 def is_trusted_removal(line: CheckedRemoval) -> bool:
-    """Return whether both the deletion record and the snapshot that it describes are trusted."""
     return line.signature.is_acceptable and line.removed.was_vouched_for
 
 
 def was_verified(line: CheckedRemoval) -> bool:
-    """Return whether a snapshot was trusted and verified at the time of its deletion."""
     return is_trusted_removal(line) and passes_required_levels(newest_by_level(line.removed.proofs))
 
 
 def _count_removals(taken: Iterable[_ReportedSnapshot]) -> tuple[RemovalCount, ...]:
-    """Count the deleted snapshots by initiator and reason, most frequent first."""
     lines = [entry.removal.removed for entry in taken if entry.removal is not None]
     totals = Counter((line.removed_by[:_MAX_TEXT_LENGTH], _generalize_reason(line.reason)) for line in lines)
     return tuple(RemovalCount(by, reason, number) for (by, reason), number in totals.most_common())
@@ -214,7 +211,6 @@ def _uncertain_points(facts: MonthFacts) -> list[SnapshotTiming]:
 
 
 def _taken_at(name: str) -> datetime | None:
-    """Return the timestamp in a snapshot ID or in a path that starts with one, or None if the ID is invalid."""
     try:
         return SnapshotId.parse(name.partition("/")[0]).taken_at
     except ValueError:
@@ -227,7 +223,6 @@ def _is_in_month(month: Month, name: str) -> bool:
 
 
 def _untrusted_snapshots(facts: MonthFacts) -> Iterator[ExcludedSnapshot]:
-    """Yield the month's existing and deleted snapshots that have no trusted signature."""
     for snapshot in facts.catalog.unsigned:
         if snapshot.taken_at in facts.month:
             yield ExcludedSnapshot(str(snapshot.id), snapshot.signature.summary)
@@ -238,7 +233,6 @@ def _untrusted_snapshots(facts: MonthFacts) -> Iterator[ExcludedSnapshot]:
 
 
 def _collect_drills(facts: MonthFacts, settings: ReportSettings) -> tuple[ReportedDrill, ...]:
-    """Return the month's drills in chronological order. The current RTO applies to drills that did not record one."""
     rto_seconds = settings.objectives.rto.total_seconds() if settings.objectives.rto is not None else None
     drills = [
         ReportedDrill(
@@ -262,7 +256,6 @@ def _collect_drills(facts: MonthFacts, settings: ReportSettings) -> tuple[Report
 
 
 def _last_good_drill(facts: MonthFacts, drills: Sequence[ReportedDrill], *, until: datetime) -> datetime | None:
-    """Return the time of the last successful drill before `until`, if any."""
     passed = [drill.at for drill in drills if drill.result is VerificationResult.PASSED]
     earlier = [
         verification.at
@@ -274,7 +267,6 @@ def _last_good_drill(facts: MonthFacts, drills: Sequence[ReportedDrill], *, unti
 
 
 def _as_of(catalog: Catalog, until: datetime) -> Catalog:
-    """Return a catalog with only the snapshots and verification results that existed before `until`."""
     snapshots = (
         _verified_before(snapshot, until) for snapshot in catalog.snapshots if snapshot.restorable_since < until
     )
@@ -282,7 +274,6 @@ def _as_of(catalog: Catalog, until: datetime) -> Catalog:
 
 
 def _verified_before(snapshot: Snapshot, until: datetime) -> Snapshot:
-    """Return the snapshot with only the verification results that existed before `until`."""
     if all(verification.at < until for verification in snapshot.summary.verifications):
         return snapshot
     return snapshot.with_records(
@@ -297,10 +288,8 @@ def _count_by_day(month: Month, taken: Sequence[_ReportedSnapshot]) -> Iterator[
 
 
 def _count_values(values: Iterable[str]) -> dict[str, int]:
-    """Count the occurrences of each value, most frequent first."""
     return dict(Counter(value[:_MAX_TEXT_LENGTH] for value in values).most_common())
 
 
 def _distinct_versions(versions: Iterable[str | None]) -> tuple[str, ...]:
-    """Return the distinct versions in order of first appearance."""
     return tuple(dict.fromkeys(version[:_MAX_TEXT_LENGTH] for version in versions if version))

@@ -45,15 +45,9 @@ class SnapshotTiming:
 class RpoEvidence:
     """The backup history from which RPO compliance is computed.
 
-    It should extend beyond the evaluated window, so that gaps at the edges are known in full.
-
-    Attributes:
-    - `points`: The verified snapshots.
-    - `uncertain_points`: Snapshots that existed but whose validity is unknown.
-    - `retained_times`: The timestamps of the remaining snapshots, used to infer what `policy` may have deleted.
-    - `deletions_recorded_since`: The time from which every deletion has a record.
-    - `changes`: The change log, or None if no changes were recorded.
-    - `monitored_since`: When the first snapshot was due.
+    It should extend beyond the evaluated window, so that gaps at the edges are known in full. `points` are verified
+    snapshots, and `uncertain_points` are snapshots of unknown validity. `retained_times` is used to infer what `policy`
+    may have deleted.
     """
 
     points: Sequence[SnapshotTiming]
@@ -86,11 +80,9 @@ class RpoGap:
 
     @property
     def loss(self) -> timedelta | None:
-        """The potential data loss at the end of the period, or None if it is unknown."""
         return self.end - self.taken_at if self.is_known else None
 
     def overlap(self, since: datetime, until: datetime) -> timedelta:
-        """Return the duration of the overlap with the period from `since` to `until`."""
         return max(min(self.end, until) - max(self.start, since), _ZERO)
 
 
@@ -121,7 +113,6 @@ class RpoHistory:
 
     @property
     def known_share(self) -> float:
-        """The fraction of the period for which RPO compliance is known."""
         total = self.until - self.since
         return (self.met + self.missed) / total if total else 0.0
 
@@ -193,7 +184,6 @@ def _loss_at_breach_end(breach: RpoGap, span: _CoverageSpan, objective: timedelt
 
 
 def _merge_adjacent(gaps: Iterable[RpoGap]) -> Iterator[RpoGap]:
-    """Merge adjacent gaps that are both confirmed or both unknown."""
     last = None
     for gap in gaps:
         if last is not None and last.end == gap.start and last.is_known == gap.is_known:
@@ -227,10 +217,6 @@ class _CoverageSpan:
 def _spans_between_snapshots(
     points: Sequence[SnapshotTiming], *, started_at: datetime, until: datetime
 ) -> Iterator[_CoverageSpan]:
-    """Yield the periods between snapshots in order.
-
-    Before the first snapshot, data loss is measured from `started_at`.
-    """
     start = started_at
     newest_taken_at = min([started_at, *(point.taken_at for point in points[:1])])
     for point in points:
@@ -311,7 +297,6 @@ class _GapClassifier:
         return cls(objective, min(cutoffs), evidence.uncertain_points, expired_log, tuple(buckets))
 
     def find_gaps(self, span: _CoverageSpan) -> Iterator[RpoGap]:
-        """Yield the breaches and unknown periods within a span, in chronological order."""
         if span.lag is not None:
             if span.lag > self.objective:
                 yield RpoGap(span.start, span.end, span.taken_at)
@@ -330,7 +315,6 @@ class _GapClassifier:
             yield RpoGap(cursor, span.end, span.taken_at, is_ongoing=is_ongoing)
 
     def _uncertain_periods(self, span: _CoverageSpan, *, since: datetime) -> list[tuple[datetime, datetime]]:
-        """Return the sorted periods in which a deleted or untrusted backup may have satisfied the RPO."""
         periods = [(point.finished_at, point.taken_at + self.objective) for point in self.uncertain_points]
         if self.expired_log is not None:
             periods.append(self.expired_log)

@@ -1,11 +1,10 @@
 """Determines whether a cluster could be recovered right now, and explains why.
 
-The verdict covers recovery from the newest verified snapshot and any change log that follows it. A surviving member may
-have newer data, but `domain/recovery` assesses that during an incident. Prerequisites that the store cannot confirm,
-such as access to the private key, are reported until they have been tested.
+The verdict covers the newest verified snapshot and its change log, but not surviving members. Prerequisites that the
+store cannot confirm, such as access to the private key, are reported until they have been tested.
 
-Each rule checks one concern and yields reasons with a severity and a hint. Reasons of equal severity are displayed in
-the order in which their rules are defined, so the most basic checks come first.
+Reasons of equal severity are displayed in the order in which their rules are defined, so the most basic checks come
+first.
 """
 
 from __future__ import annotations
@@ -71,16 +70,9 @@ _MASS_DELETION_PERCENT = 50.0
 class ReadinessSettings:
     """The configuration that a cluster's readiness is evaluated against.
 
-    Attributes:
-    - `drill_max_age`: The maximum age of the last successful drill, or None if it is not configured.
-    - `thresholds`: The snapshot age limits, in multiples of the schedule interval.
-    - `keeps_companions`: Whether companion files are configured.
-    - `trusts_signers`: Whether trusted signers are configured.
-    - `reading_max_age`: How long a read of the store is considered current.
-    - `mass_deletion_hold`: How long a mass deletion continues to be reported.
-    - `is_external`: Whether another tool takes the snapshots.
-    - `changes`: The change log settings.
-    - `server`: The distribution that embeds etcd, such as k3s, if any.
+    `thresholds` are in multiples of the schedule interval. `reading_max_age` is how long a read of the store stays
+    current, and `mass_deletion_hold` is how long a mass deletion is reported. `is_external` means that another tool
+    takes the snapshots.
     """
 
     platform: str = "etcd"
@@ -134,7 +126,6 @@ class ReadinessFacts:
 
     @property
     def source(self) -> Snapshot | None:
-        """The newest verified snapshot, which a recovery would restore."""
         return self.catalog_or_empty.newest_verified
 
 
@@ -200,12 +191,10 @@ def _rule(rule: ReadinessRule) -> ReadinessRule:
 
 
 def _snapshot_rule(rule: Callable[[ReadinessFacts, Snapshot], Iterator[ReadinessReason]]) -> ReadinessRule:
-    """Register a rule that receives the newest verified snapshot and is skipped if there is none."""
     return _rule(lambda facts: rule(facts, facts.source) if facts.source is not None else iter(()))
 
 
 def collect_reasons(facts: ReadinessFacts, rpo: RpoStatus | None, rto: RtoStatus | None) -> tuple[ReadinessReason, ...]:
-    """Run all rules and return their reasons, sorted by descending severity and then by rule order."""
     reasons = [reason for rule in _RULES for reason in rule(facts)]
     for code, objective in (("objective.rpo", rpo), ("objective.rto", rto)):
         if objective is not None and objective.status in _OBJECTIVE_REASON_BUILDERS:
@@ -627,12 +616,11 @@ class ReadinessVerdict(StrEnum):
 
     @property
     def label(self) -> str:
-        """The verdict for display: `yes`, `yes, with warnings`, `unknown` or `no`."""
         return "yes, with warnings" if self is ReadinessVerdict.YES_BUT else self.value
 
     @property
     def exit_status(self) -> int:
-        """The Nagios-style exit status: 0 for yes, 1 for yes with warnings, 2 for no and 3 for unknown."""
+        """The Nagios-style exit status."""
         return {
             ReadinessVerdict.YES: 0,
             ReadinessVerdict.YES_BUT: 1,
@@ -681,13 +669,11 @@ class Readiness:
 
     @property
     def summary(self) -> str:
-        """The verdict and its most severe reason, on one line."""
         first = next((reason.summary for reason in self.reasons if reason.severity is not ReadinessSeverity.NOTE), "")
         return f"{self.verdict.label}: {first}" if first else self.verdict.label
 
 
 def evaluate_readiness(facts: ReadinessFacts) -> Readiness:
-    """Evaluate a cluster's readiness. The most severe reason determines the verdict, which is `YES` by default."""
     source = facts.source
     settings = facts.settings
     rpo = rto = estimate = None

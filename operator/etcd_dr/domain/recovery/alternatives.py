@@ -33,5 +33,4 @@ def less_destructive_methods(
 
 
 def is_serving_without_data_loss(assessment: Assessment) -> bool:
-    """Return whether the cluster has quorum and is not known to have lost data."""
     return assessment.has_quorum and assessment.regression is None

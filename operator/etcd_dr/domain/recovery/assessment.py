@@ -84,7 +84,6 @@ class MemberVerdict(StrEnum):
 
     @property
     def may_vote_again(self) -> bool:
-        """Whether the member is voting, or would vote after it is started."""
         return self in (
             MemberVerdict.HEALTHY,
             MemberVerdict.ANSWERS,
@@ -127,21 +126,14 @@ def cause_label(cause: Cause) -> str:
 class MemberAssessment:
     """The assessed state of one member, with the supporting evidence.
 
-    - `node` is the name of the member's configured node, or empty if unknown.
     - `id` is None if the member appears only in the configuration.
-    - `revision`, `raft_term` and `applied_index` are the latest values read from the process or its disk.
-    - `cause` is the reason why the member is down, if known.
     - `can_be_source` is true if the database was inspected and can be used to build a new cluster.
-    - `endpoint` is the client URL that this machine uses.
     - `is_live` is true if the member responds, regardless of the state of its data.
-    - `data_cluster_id` is the ID of the cluster that the data belongs to, if known.
     - `is_rebootstrapped` is true if the member started a new, empty cluster with the old cluster ID.
     - `predates_rebootstrap` is true if the other members may have done so, and this member has the earlier data.
     - `predates_recovery` is true if a later recovery superseded the member's data.
-    - `rejects_client` is true if the member rejects connections from etcd-dr but may be serving other clients.
-    - `member` is the entry in the member list, and `inspection` is the result of inspecting the node.
-    - `observation` is set if the endpoint responded as this member, and `foreign_observation` if it responded as a
-      member of another cluster. `failed_endpoints` did not respond.
+    - `rejects_client` is true if the member rejects etcd-dr but may be serving other clients.
+    - `foreign_observation` is set if the endpoint responded as a member of another cluster.
     """
 
     name: str
@@ -179,7 +171,6 @@ class MemberAssessment:
 
     @property
     def launch(self) -> LaunchConfig | None:
-        """The etcd startup settings on the member's node, or None if they are unknown."""
         return self.node_state.value.etcd if self.node_state.value else None
 
     @property
@@ -202,12 +193,10 @@ class MemberAssessment:
 
     @property
     def is_connected(self) -> bool:
-        """Whether the member responds as part of this cluster, even if its data is damaged."""
         return self.is_live and self.verdict is not MemberVerdict.FOREIGN
 
     @property
     def is_unresponsive(self) -> bool:
-        """Whether etcd is running but not responding, for example because it hangs or is waiting for its peers."""
         state = self.node_state.value
         return not self.is_live and state is not None and state.is_running is True
 
@@ -221,22 +210,18 @@ class MemberAssessment:
 
     @property
     def written_at(self) -> datetime | None:
-        """The modification time of the member's data, or None if it is unknown."""
         return self.data.written_at if self.data is not None else None
 
     @property
     def is_empty(self) -> bool:
-        """Whether the data directory was inspected and contains no member data."""
         return self.data is not None and self.data.is_empty
 
     @property
     def has_data(self) -> bool:
-        """Whether the data directory was inspected and contains member data."""
         return self.data is not None and not self.data.is_empty
 
     @property
     def has_cluster_data(self) -> bool:
-        """Whether the member responds or has data on disk, and is neither wiped nor part of another cluster."""
         is_foreign_or_wiped = self.verdict in (MemberVerdict.FOREIGN, MemberVerdict.WIPED)
         return (self.is_live or self.has_data) and not is_foreign_or_wiped
 
@@ -256,11 +241,8 @@ class QuorumStatus(StrEnum):
 class RevisionRegression:
     """Evidence that the cluster is missing data that it once had, for example after a bootstrap on empty disks.
 
-    - `loss_description` describes the data that remains lost if no action is taken.
-    - `new_revisions` is an upper bound on the number of revisions written since the loss.
-    - `command` plans a restore of the missing data, if the store has it.
-    - `survivors` are the members that still have the data, and `emptied_members` are the members that lack it. Both are
-      set only if the regression was detected by comparing members.
+    `new_revisions` is an upper bound on the revisions written since the loss. `survivors` and `emptied_members` are set
+    only if the regression was detected by comparing members.
     """
 
     finding: str
@@ -273,12 +255,10 @@ class RevisionRegression:
 
     @property
     def reason(self) -> str:
-        """A problem description that combines the finding, the advice and the restore command."""
         return hint(self.finding, self.advice, self.restore_hint)
 
     @property
     def restore_hint(self) -> str:
-        """Instructions for restoring the missing data, or an empty string if the store does not have it."""
         return hint("To restore the data from the store, run:", ShellCommand(self.command)) if self.command else ""
 
 
@@ -286,20 +266,15 @@ class RevisionRegression:
 class Assessment:
     """The assessed state of a cluster and its members, which are sorted by name.
 
-    - `cluster_id` is the cluster's ID before the recovery, and `known_cluster_ids` are all IDs that it has had.
-    - `diagnostic_steps` tell the user how to resolve a quorum status of `CANNOT_TELL`.
-    - `highest_observed_revision` covers live members, data directories and the store. It is None if unknown.
-    - `highest_member_revision` covers only the members whose data belongs to this cluster.
-    - `last_alive_at` is the last time at which the cluster is known to have served requests.
-    - `data_conflict` is set if copies of the data differ and the user must decide which is correct.
-    - `regression` is set if the cluster is missing data that it once had. It implies `data_conflict`.
-    - `declarations` are the `--lost` and `--intact` arguments, by member or node name.
-    - `alarms` are the active alarm types, including alarms for members that no longer exist.
+    - `cluster_id` is the ID before the recovery, and `known_cluster_ids` are all IDs that the cluster has had.
+    - `highest_observed_revision` covers live members, data directories and the store. `highest_member_revision` covers
+      only this cluster's members.
+    - `data_conflict` is set if the user must decide which copy of the data is correct. `regression` implies it.
+    - `alarms` includes the alarms of members that no longer exist.
     - `access_problem` explains why this machine cannot query the members. It blocks all recovery methods, because the
       cluster may still be running.
-    - `written_revisions` are the revision ranges that were actually written, as opposed to skipped by a revision bump.
+    - `written_revisions` excludes the ranges that a revision bump skipped.
     - `urgent_actions` are instructions for preventing imminent data loss.
-    - `server` is set if etcd is managed by a Kubernetes distribution such as k3s.
     """
 
     cluster: str
@@ -335,10 +310,7 @@ class Assessment:
 
     @property
     def data_warning(self) -> str:
-        """A warning if the cluster is missing data or its members disagree, or an empty string.
-
-        Reports give this warning priority over the quorum status.
-        """
+        """A warning about missing or conflicting data, if any. It takes priority over the quorum status."""
         if self.regression is not None and self.has_quorum:
             return "DATA LOSS: the cluster is running, but data that it previously stored is missing"
         if self.regression is not None:
@@ -354,23 +326,19 @@ class Assessment:
 
     @property
     def is_talos(self) -> bool:
-        """Whether the nodes are managed through the Talos machine API instead of a shell."""
         return get_platform(self.platform).has_machine_api
 
     @property
     def owners(self) -> tuple[OwningController, ...]:
-        """The controllers and tools that also modify the members' StatefulSet or data, including paused ones."""
         states = (member.node_state.value for member in self.members)
         return next((state.owners for state in states if state is not None and state.owners), ())
 
     @property
     def pods(self) -> StatefulSetReport | None:
-        """The report on the StatefulSet that runs the members, or None if there is no such report."""
         states = (member.node_state.value for member in self.members)
         return next((state.pods for state in states if state is not None and state.pods is not None), None)
 
     def format_command(self, command: str, member: MemberAssessment) -> str:
-        """Fill in a command's namespace and pod placeholders for `member`, if etcd runs in a StatefulSet."""
         if self.pods is None:
             return command
         serving = (other.node for other in self.members if other.verdict is MemberVerdict.HEALTHY and other.node)
@@ -378,7 +346,6 @@ class Assessment:
 
     @property
     def split_brain_problem(self) -> str:
-        """A problem description if the Talos nodes report different member lists, or an empty string."""
         member_ids_by_node = {
             m.node: m.talos.listed_ids for m in self.members if m.talos is not None and m.talos.listed_ids
         }
@@ -414,7 +381,6 @@ class Assessment:
 
     @property
     def min_expected_revision(self) -> int:
-        """The minimum revision expected after a restart, which is the highest among the members that can vote."""
         return max((m.revision or 0 for m in self.members if m.verdict.may_vote_again), default=0)
 
     @property
@@ -456,7 +422,6 @@ class Assessment:
         )
 
     def member(self, name: str) -> MemberAssessment:
-        """Return the member with the given name. Raises KeyError if it does not exist."""
         for member in self.members:
             if member.name == name:
                 return member
@@ -492,13 +457,10 @@ class MemberHash:
 class AssessmentInput:
     """The information collected from the members, the nodes and the store for an assessment.
 
-    - `marker_cluster_ids` are the IDs in the store's cluster marker, oldest first. `marker_problem` is set if the
-      marker could not be read.
-    - `hashes` are the available HashKV responses, all requested for the same revision.
+    - `marker_cluster_ids` are ordered oldest first.
+    - `hashes` were all requested for the same revision.
     - `declarations` are keyed by member or node name.
-    - `in_progress` describes an unfinished recovery of this cluster, which may be running or abandoned.
-    - `log` is the extent of the change log, derived from the object names in the store.
-    - `server` is the configured Kubernetes distribution that manages etcd, if any.
+    - `in_progress` describes an unfinished recovery, which may be running or abandoned.
     - `is_observed_last` is true if the members were queried after their nodes were inspected.
     """
 
@@ -519,7 +481,6 @@ class AssessmentInput:
 
     @property
     def snapshots(self) -> tuple[Snapshot, ...]:
-        """The committed snapshots, oldest first. Empty if the store could not be read."""
         return self.catalog.value.snapshots if self.catalog.value else ()
 
     def find_misrecorded_members(
@@ -568,10 +529,7 @@ class QuorumAssessment:
 def assess_quorum(
     members: Sequence[MemberAssessment], *, has_quorum: bool, quorum_reason: str, access_problem: str = ""
 ) -> QuorumAssessment:
-    """Derive the quorum status from the verdicts of the voting members.
-
-    `access_problem` is set if this machine cannot query the members, in which case they may still be running.
-    """
+    """Derive the quorum status from the verdicts of the voting members."""
     voters = [member for member in members if member.is_voter]
     if has_quorum:
         return QuorumAssessment(QuorumStatus.HELD, quorum_reason)
@@ -626,7 +584,6 @@ def _unknown_quorum(access_problem: str) -> QuorumAssessment:
 
 
 def _describe_members(members: Sequence[MemberAssessment], singular: str, plural: str) -> str:
-    """Return a sentence about these members without a final period, or an empty string if there are none."""
     if not members:
         return ""
     names = ", ".join(member.name for member in members)
@@ -672,12 +629,10 @@ class CurrentClusterState:
 
     @property
     def is_healthy(self) -> bool:
-        """Whether the cluster has quorum and no known data loss or conflict."""
         return not self.next_step
 
     @property
     def is_down(self) -> bool:
-        """Whether the cluster is known to have lost quorum, or to have missing or conflicting data."""
         return not self.is_healthy and self.quorum is not QuorumStatus.CANNOT_TELL
 
     @classmethod

@@ -127,7 +127,6 @@ def _without_guessed_cause(member: MemberAssessment) -> MemberAssessment:
 
 
 def _build_view(inputs: AssessmentInput) -> ClusterView:
-    """Build the cluster view, with each member's voting role corrected to match the Raft configuration."""
     reported_view = ClusterView.of(inputs.observation, expected_cluster_ids=inputs.marker_cluster_ids)
     # No learner can be promoted without quorum, so in that case the stored roles of responding members are also
     # current.
@@ -265,7 +264,6 @@ def _highest_member_revision(members: Sequence[MemberAssessment]) -> int | None:
 
 
 def _deleted_files_advice(members: Sequence[MemberAssessment]) -> Iterator[str]:
-    """Yield instructions for saving the data of each running member whose files were deleted."""
     for member in members:
         if member.cause is not Cause.FILES_GONE:
             continue
@@ -285,7 +283,6 @@ def _deleted_files_advice(members: Sequence[MemberAssessment]) -> Iterator[str]:
 
 
 def _block_scheduling_advice(members: Sequence[MemberAssessment]) -> Iterator[str]:
-    """Yield instructions for blocking pod scheduling if the StatefulSet can start members that have no data."""
     reports = [state.pods for m in members if (state := m.node_state.value) is not None and state.pods is not None]
     can_schedule = any(
         report.statefulset is not None and not report.statefulset.is_scheduling_blocked for report in reports
@@ -321,7 +318,6 @@ def _expired_client_certificate_notes(inputs: AssessmentInput) -> Iterator[str]:
 
 
 def _find_proxy_problem(view: ClusterView) -> str:
-    """Return a problem description if an endpoint is a gRPC proxy, or an empty string otherwise."""
     proxy = next((endpoint.endpoint for endpoint in view.reachable if endpoint.is_proxy), None)
     if proxy is None:
         return ""
@@ -333,7 +329,6 @@ def _find_proxy_problem(view: ClusterView) -> str:
 
 
 def _unknown_if_not_reached(member: MemberAssessment) -> MemberAssessment:
-    """Change a `DOWN` verdict to `UNKNOWN` if the member was never queried and its process may be running."""
     node = member.node_state.value
     if (
         member.verdict is not MemberVerdict.DOWN
@@ -400,7 +395,6 @@ def _find_access_problem(inputs: AssessmentInput, *, has_quorum: bool) -> str:
 
 
 def _member_list_notes(view: ClusterView, table: MemberTable, members: Sequence[MemberAssessment]) -> Iterator[str]:
-    """Yield notes about incorrect member list entries and how the quorum calculation treats them."""
     for entry in view.disputed:
         source = (
             "its metrics" if entry.evidence is RoleEvidence.METRICS else "the Raft configuration in a member's database"

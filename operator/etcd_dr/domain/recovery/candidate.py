@@ -77,9 +77,8 @@ class PreconditionFields(TypedDict, total=False):
 class Preconditions:
     """The unmet preconditions of a recovery candidate.
 
-    - `obstacle` explains why the candidate is not possible. It is empty if the candidate is possible.
-    - `required_flags` are the flags that the user must pass as confirmation, and `flag_reasons` explain why.
-    - `manual_steps` are instructions, in full sentences, for removing the obstacle.
+    `obstacle` is empty if the candidate is possible. `manual_steps` are instructions, in full sentences, for removing
+    it.
     """
 
     obstacle: str = ""
@@ -116,15 +115,13 @@ NO_PRECONDITIONS = Preconditions()
 class Candidate(BaseModel):
     """A proposed recovery method with its data loss, duration and effect on each node.
 
-    - `target` is the member name or snapshot ID that the method operates on.
-    - `obstacle` explains why the method is not possible, or is empty (see `domain/recovery/problems.py`).
+    - `target` is a member name or snapshot ID.
     - `is_recommended` is true for at most one candidate in a list.
-    - `expected_seconds` is estimated from measured rates. It is None if there are no measurements.
+    - `expected_seconds` is None if there are no measured rates.
     - `moment` is the target of a point-in-time restore, and `given_up` summarizes the writes that it discards.
-    - `manual_steps` are tasks for the user. The recovery cannot proceed past them until they are done.
-    - `needs` lists the confirmation flags that are still required, such as `--lost cp2`, and `because` gives the
-      reasons. Neither is stored, because a plan is created only after confirmation.
-    - `named` contains the flags that select the same restore point when the command is run later.
+    - `needs` lists the confirmation flags that are still required, and `because` gives the reasons. Neither is stored,
+      because a plan is created only after confirmation.
+    - `named` contains the flags that select the same restore point later.
     """
 
     # Serialize by alias, because stored plans and JSON output use the key `needs_hands` for `manual_steps`.
@@ -156,17 +153,14 @@ class Candidate(BaseModel):
 
     @property
     def is_ready(self) -> bool:
-        """Whether the candidate can be selected without additional flags."""
         return not self.obstacle and not self.needs
 
     @property
     def keeps_data(self) -> bool:
-        """Whether the method keeps the existing cluster and loses no revisions."""
         return self.way not in (RecoveryMethod.REBUILD, RecoveryMethod.RESTORE) and self.loss.revisions == 0
 
     @property
     def command(self) -> str:
-        """The `recover plan` command for this candidate, or an empty string if it cannot be planned."""
         if not self.is_possible or self.way is RecoveryMethod.NOTHING:
             return ""
         flags = " ".join(filter(None, dict.fromkeys((self.named, *self.switches, *self.needs))))
@@ -189,19 +183,13 @@ class Candidate(BaseModel):
 
 @dataclass(frozen=True, slots=True)
 class PlanOptions:
-    """The user's overrides for planning a recovery.
+    """The user's overrides for planning a recovery, which correspond to the flags of `recover plan`.
 
     - `method` and `member` select one of the possible candidates. They never remove an obstacle.
-    - `selector` selects a restore point other than the newest verified snapshot.
-    - `foreign_snapshot` allows a snapshot of a different etcd cluster.
     - `roll_back` allows a restore even if the cluster has quorum, or would regain it with less data than it had. The
       restore discards all later writes.
-    - `other_minor` allows a snapshot whose etcd minor version differs from the version on the nodes.
-    - `no_bump` disables the revision bump.
     - `put_back` lists the companion files that replace the nodes' copies. The value `all` selects every file that
       differs.
-    - `trust_unsigned` lists the IDs of snapshots that may be used without a trusted signature.
-    - `volumes` limits which PersistentVolumes are reattached.
     """
 
     method: RecoveryMethod | None = None
@@ -217,7 +205,6 @@ class PlanOptions:
 
     @property
     def enabled_flags(self) -> tuple[str, ...]:
-        """The command-line flags of the boolean options that are enabled."""
         flags = {
             "--foreign-snapshot": self.foreign_snapshot,
             "--other-minor": self.other_minor,
@@ -250,13 +237,11 @@ class MissingCompanions:
     snapshot_id: str = ""
 
     def restorable_paths(self, node: str) -> tuple[str, ...]:
-        """Return the paths of the missing files that a plan can restore on `node`."""
         if not self.can_be_opened:
             return ()
         return tuple(path for path in self.by_node.get(node, ()) if "/manifests/" not in path)
 
     def manual_steps(self, planned_nodes: frozenset[str]) -> tuple[str, ...]:
-        """Return instructions for each node that has missing files that the plan does not restore."""
         instructions = []
         for node, paths in sorted(self.by_node.items()):
             planned = self.restorable_paths(node) if node in planned_nodes else ()

@@ -61,7 +61,6 @@ class DiscardedWrites(RecoveryRecord):
 
     @property
     def lines(self) -> Iterator[str]:
-        """The summary as lines of text, with one line per resource type and namespace."""
         for row in self.kinds:
             scope = f" in {row.namespace}" if row.namespace else ""
             yield f"{row.kind}{scope}: {', '.join(_describe_effects(row))}"
@@ -109,11 +108,8 @@ class _ChangedKey:
 class DiscardedWritesCollector:
     """Collects the changes after a restore point to summarize what a restore would discard.
 
-    Changes must be added in revision order. Duplicates and changes up to the restore point are ignored.
-
-    Each key is counted once, according to whether the restore deletes, reverts or recreates it. Keys that were both
-    created and deleted after the restore point are omitted. Changes to Events and Leases are only totaled, because they
-    are numerous and rarely matter.
+    Changes must be added in revision order. Each key is counted once, by its net change. Changes to Events and Leases
+    are only totaled, because they are numerous and rarely matter.
     """
 
     def __init__(self, revision: int) -> None:

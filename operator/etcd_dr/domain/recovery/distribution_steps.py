@@ -21,7 +21,6 @@ _DOWN_VERDICTS = (MemberVerdict.DOWN, MemberVerdict.SAID_INTACT)
 
 
 def with_distribution_steps(candidate: Candidate, assessment: Assessment) -> Candidate:
-    """Return the candidate with the distribution's commands as manual steps, if a distribution manages etcd."""
     if assessment.server is None or not candidate.is_possible or not requires_node_changes(candidate):
         return candidate
     steps = tuple(_manual_steps(candidate, assessment, assessment.server))

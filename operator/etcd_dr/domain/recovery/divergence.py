@@ -18,12 +18,7 @@ SMALL_DATABASE_BYTES = 256 << 20
 
 @dataclass(frozen=True, slots=True)
 class Divergence:
-    """The result of comparing the data of the live members.
-
-    `outliers` maps the ID of each member that differs from the majority to a description of the difference. `matching`
-    contains the IDs of the members whose hash matches the majority's. `conflict` is set if the correct data cannot be
-    determined.
-    """
+    """The result of comparing the live members' data. `conflict` is set if the correct data cannot be determined."""
 
     outliers: Mapping[int, str] = field(default_factory=dict)
     matching: frozenset[int] = frozenset()
@@ -78,8 +73,6 @@ def _compare_hashes(view: ClusterView, hashes: tuple[MemberHash, ...]) -> Diverg
 
 def _compare_revisions(view: ClusterView) -> Divergence:
     """Compare the revisions of each pair of members.
-
-    A member that differs from a majority is an outlier. Any other difference is a conflict.
 
     Members without a leader can be compared only by hash. After a crash, a member may have applied more entries than it
     knows to be committed, and so report a higher revision than its peers at the same applied index.

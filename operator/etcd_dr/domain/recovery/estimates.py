@@ -9,7 +9,6 @@ from etcd_dr.domain.recovery.assessment import Assessment
 
 
 def format_duration_estimate(seconds: float) -> str:
-    """Format a duration, rounded up, such as `45 s`, `12 min`, `3 h 20 min` or `4 days`."""
     minutes = ceil(seconds / 60)
     if seconds < 120:
         return f"{ceil(seconds)} s"
@@ -19,16 +18,11 @@ def format_duration_estimate(seconds: float) -> str:
 
 
 def format_size_estimate(size_bytes: int) -> str:
-    """Format a byte count in decimal megabytes.
-
-    A nonzero size below 10 MB has one decimal place and is shown as at least 0.1 MB.
-    """
     size_mb = size_bytes / 1e6
     return f"{size_mb:,.0f} MB" if size_mb >= 10 or not size_bytes else f"{max(size_mb, 0.1):.1f} MB"
 
 
 def find_disk_space_shortages(assessment: Assessment, required_bytes: Mapping[str, int]) -> list[str]:
-    """Return a message for each inspected node that has less free disk space than it requires."""
     disks = {m.node: m.node_state.value.disk for m in assessment.members if m.node_state.value is not None}
     return [
         f"not enough disk space on {node} ({format_size_estimate(disk.free_bytes)} free, "

@@ -117,11 +117,7 @@ def follow_up_tasks(
     emptied_nodes: Collection[str] = (),
     is_restore: bool = False,
 ) -> tuple[str, ...]:
-    """Return the tasks that the user must perform after the recovery.
-
-    `new_cluster` is None if the existing cluster is kept. `emptied_nodes` lists the nodes on which the plan moves any
-    old data aside.
-    """
+    """Return the user's remaining tasks. `new_cluster` is None if the existing cluster is kept."""
     cluster = assessment.cluster
     is_talos = assessment.is_talos
     leaves_data = any(m.node in emptied_nodes and not m.is_empty for m in assessment.members)

@@ -60,7 +60,6 @@ def _highest_revision(members: Sequence[MemberAssessment]) -> int | None:
 
 
 def diverged_members(assessment: Assessment) -> tuple[MemberAssessment, ...]:
-    """Return the members that may have writes that the cluster lacks, because their data is foreign or has diverged."""
     return (*assessment.foreign_members, *(m for m in assessment.members if count_extra_revisions(assessment, m)))
 
 
@@ -111,7 +110,6 @@ def blocking_diverged_members(assessment: Assessment) -> tuple[MemberAssessment,
 
 
 def describe_histories(assessment: Assessment) -> str:
-    """Describe the conflicting histories in one sentence, or return an empty string if there is no conflict."""
     versions = list_histories(assessment)
     if len(versions) < 2:
         return ""
@@ -119,7 +117,6 @@ def describe_histories(assessment: Assessment) -> str:
 
 
 def replacement_loss(assessment: Assessment, member: MemberAssessment) -> Loss:
-    """Return the data loss from replacing a member's data with the running cluster's data."""
     if extra_revisions := count_extra_revisions(assessment, member):
         cluster_revision = _highest_revision(_cluster_members(assessment))
         return Loss(
@@ -140,7 +137,6 @@ def replacement_loss(assessment: Assessment, member: MemberAssessment) -> Loss:
 
 
 def diverged_rebuild_loss(assessment: Assessment, source: MemberAssessment) -> Loss:
-    """Return the data loss from rebuilding the cluster from the diverged member `source`."""
     cluster_members = _cluster_members(assessment)
     unapplied = f"Any write that {source.name} had not yet applied is lost"
     if not cluster_members:
@@ -156,7 +152,6 @@ def diverged_rebuild_loss(assessment: Assessment, source: MemberAssessment) -> L
 
 
 def with_diverged_data(loss: Loss, assessment: Assessment) -> Loss:
-    """Extend `loss` with the data of the diverged members, which the new cluster does not include."""
     others = _diverged_histories(assessment)
     if not others:
         return loss

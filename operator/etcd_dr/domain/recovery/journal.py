@@ -32,12 +32,10 @@ MAX_PLAN_BYTES = 4 << 20
 MAX_ENTRY_BYTES = 256 << 10
 MAX_LOCK_BYTES = 64 << 10
 _FORMAT_VERSION = 1
-"""The format version of plans, journal entries and locks."""
 _RECOVERY_ID = re.compile(r"[0-9A-Za-z][0-9A-Za-z_-]{0,79}", re.ASCII)
 _ENTRY_NAME = re.compile(r"(\d{6})\.json", re.ASCII)
 _REPORT_NAME = re.compile(r"report\.(md|json)", re.ASCII)
 StepFacts = dict[str, str | int | float | bool | None]
-"""The results of a step as JSON values, for use by later steps and reports."""
 _RecordT = TypeVar("_RecordT", bound=BaseModel)
 
 
@@ -112,7 +110,6 @@ class JournalProgress:
     paused_steps: frozenset[str] = frozenset()
     """The steps at which the recovery paused for the user."""
     finished_at: datetime | None = None
-    """The time at which the recovery finished or was aborted."""
 
     @classmethod
     def of(cls, entries: Iterable[JournalEntry]) -> JournalProgress:
@@ -193,7 +190,6 @@ def entry_name(number: int) -> str:
 
 
 def entry_number(name: str) -> int | None:
-    """Parse the number from an entry's file name, or return None if the name is invalid."""
     match = _ENTRY_NAME.fullmatch(name)
     if match is None:
         return None
@@ -232,7 +228,6 @@ def journal_damaged_error(message: str, *, subject: str) -> JournalDamaged:
 
 
 def validate_recovery_record(document: Mapping[str, Any], model: type[_RecordT], *, subject: str) -> _RecordT:
-    """Validate `document` against a model. Raises ManifestInvalid with the first validation error."""
     try:
         return model.model_validate(document)
     except ValidationError as error:
@@ -255,7 +250,6 @@ def parse_recovery_record(model: type[_RecordT], body: bytes, *, subject: str) -
 
 
 def plan_document(plan: Plan) -> dict[str, Any]:
-    """Return the plan as a JSON-compatible dictionary with an additional `digest` key."""
     return plan.model_dump(mode="json") | {"digest": str(plan.digest)}
 
 

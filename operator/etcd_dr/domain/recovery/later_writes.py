@@ -33,15 +33,11 @@ class LaterWrites:
 
     @property
     def revisions(self) -> int | None:
-        """The exact count, or None if it is unknown."""
         return self.at_least if self.is_exact else None
 
     @property
     def message_suffix(self) -> str:
-        """A sentence about the number of lost revisions, or an empty string if there is nothing to report.
-
-        The sentence starts with ". " so that it can be appended to a message that has no final period.
-        """
+        """A sentence about the lost revisions, if any, to append to a message that has no final period."""
         if self.unknown_reason:
             return f". The number of lost revisions is unknown, because {self.unknown_reason}"
         if self.is_exact:
@@ -51,8 +47,6 @@ class LaterWrites:
 
 @dataclass(frozen=True, slots=True)
 class _HistoryPosition:
-    """A position in a cluster's write history. Unknown values are None."""
-
     cluster_id: int | None
     revision: int
     applied_index: int | None
@@ -89,7 +83,6 @@ def writes_after_restore_point(
 
 
 def writes_missing_on(assessment: Assessment, snapshots: Sequence[Snapshot], survivor: MemberAssessment) -> LaterWrites:
-    """Count the writes that exist in the store or on another member but are missing from `survivor`."""
     newest = _cluster_snapshots(assessment, snapshots)[-1:]
     for snapshot in newest:
         if not shares_history(assessment, survivor, snapshot) and not follows_recovery(assessment, survivor, snapshot):
@@ -129,7 +122,6 @@ def follows_recovery(assessment: Assessment, member: MemberAssessment, snapshot:
 
 
 def _cluster_snapshots(assessment: Assessment, snapshots: Sequence[Snapshot]) -> list[Snapshot]:
-    """Return the snapshots of this cluster under any of its IDs, oldest first."""
     cluster_ids = (None, *assessment.known_cluster_ids)
     return [
         snapshot
@@ -170,7 +162,6 @@ def _highest_revision(
     related_members: Sequence[MemberAssessment],
     related_snapshots: Sequence[Snapshot],
 ) -> int:
-    """Return the highest revision of the related members, the related snapshots and the change log."""
     revisions = [member.revision or 0 for member in related_members] + [
         revision_of(snapshot) for snapshot in related_snapshots
     ]

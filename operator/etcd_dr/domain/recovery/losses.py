@@ -42,7 +42,6 @@ class Loss(RecoveryRecord):
 
     @property
     def summary(self) -> str:
-        """The first sentence of `label`."""
         return self.label.partition(". ")[0]
 
 
@@ -51,15 +50,11 @@ NO_LOSS = Loss(seconds=0.0, revisions=0, keys=0, text="nothing")
 
 
 def loss_label(text: str) -> str:
-    """Return a loss description for display, replacing the stored value "nothing" with "none"."""
     return "none" if text == NO_LOSS.text else text
 
 
 def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites, *, write_rate: float | None) -> Loss:
-    """Return the data loss from restoring a snapshot.
-
-    `write_rate` is in revisions per second, and is used only for an estimate in the description.
-    """
+    """Return the data loss from restoring a snapshot. `write_rate` is in revisions per second."""
     if is_in_future(snapshot.taken_at, now=assessment.assessed_at):
         text = (
             "all writes after the snapshot was taken. The snapshot's age is unknown because of clock skew. Its "
@@ -85,7 +80,6 @@ def restore_loss(assessment: Assessment, snapshot: Snapshot, later: LaterWrites,
 
 
 def restore_loss_after_data_loss(assessment: Assessment, regression: RevisionRegression, *, at: datetime) -> Loss:
-    """Return the data loss from restoring to time `at` when the running cluster has already lost its earlier data."""
     seconds = max(0.0, (assessment.assessed_at - at).total_seconds())
     so_far = f" (up to {format_count(regression.new_revisions, 'revision')} so far)" if regression.new_revisions else ""
     return Loss(
@@ -97,7 +91,6 @@ def restore_loss_after_data_loss(assessment: Assessment, regression: RevisionReg
 
 
 def with_missing_data(loss: Loss, regression: RevisionRegression) -> Loss:
-    """Extend `loss` with the data that the cluster has already lost and that the method does not recover."""
     return Loss(
         text=regression.loss_description
         if loss.revisions == 0
@@ -171,7 +164,6 @@ def end_of_log_loss(
 
 
 def point_in_time_loss(assessment: Assessment, later: LaterWrites, *, at: datetime, revision: int) -> Loss:
-    """Return the data loss from restoring to a point in time that the user specified."""
     last_write = last_possible_write_time(assessment) or assessment.assessed_at
     seconds = max(0.0, (last_write - at).total_seconds())
     text = (

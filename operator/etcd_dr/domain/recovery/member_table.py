@@ -147,16 +147,11 @@ def _was_removed(row: MemberAssessment, newest: DatabasePeek) -> bool:
 
 
 def _is_stale_entry(row: MemberAssessment, *, newest: DatabasePeek, live_members: Sequence[Member]) -> bool:
-    """Return whether the member is in the live member list although a newer database no longer lists it."""
     shared = newest.peer_urls.keys() & {member.id for member in live_members}
     return row.member is not None and row.member in live_members and row.member.id not in shared and len(shared) > 1
 
 
 def _with_unique_names(rows: Sequence[MemberAssessment]) -> Iterator[MemberAssessment]:
-    """Append the member ID or node name to duplicate names.
-
-    If a listed member and an unmatched node share a name, only the node's row is renamed.
-    """
     member_name_counts = Counter(row.name for row in rows if row.member)
     row_name_counts = Counter(row.name for row in rows)
     for row in rows:
@@ -180,7 +175,6 @@ def _manifest_members(manifest: Manifest) -> tuple[Member, ...]:
 def _match_nodes(
     members: Sequence[Member], inspections: Sequence[NodeInspection], cluster_id: int | None
 ) -> dict[int, NodeInspection]:
-    """Map member IDs to node inspections, trying the most reliable criterion first. Each node is used at most once."""
     matches: dict[int, NodeInspection] = {}
     matched_nodes: set[str] = set()
     for criterion in range(5):
@@ -220,7 +214,6 @@ def _match_criteria(
 def _build_row(
     member: Member | None, inspection: NodeInspection | None, view: ClusterView, *, is_voter: bool
 ) -> MemberAssessment:
-    """Build an unevaluated row for a member, or for a node that matches no member."""
     launch = inspection.launch if inspection else None
     listed_urls = member.client_urls if member else ()
     configured_urls = launch.client_urls if launch else ()

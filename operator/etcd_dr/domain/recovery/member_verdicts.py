@@ -149,7 +149,6 @@ class ClusterEvidence:
         )
 
     def is_suspected_corrupt(self, member_id: int | None) -> bool:
-        """Return whether the member has a CORRUPT alarm that a hash comparison has not disproved."""
         if member_id is None or member_id in self.divergence.matching:
             return False
         return "CORRUPT" in self.alarms.get(member_id, ())
@@ -168,7 +167,6 @@ class ClusterEvidence:
         return was_bumped_above or self.cluster_id in stored_ids[stored_ids.index(cluster_id) + 1 :]
 
     def _current_revision_ranges(self) -> list[WrittenRevisions]:
-        """Return the revision ranges written under the current cluster ID, using snapshots if no member has data."""
         ranges = [written_range(status.revision, entries=status.raft_applied_index) for _, status in self.view.statuses]
         directories = [inspection.data for inspection in self.inputs.inspections if inspection.data is not None]
         peeks = [data.peek for data in directories if data.cluster_id == self.cluster_id and data.peek is not None]
@@ -176,7 +174,6 @@ class ClusterEvidence:
         return ranges or list(written_ranges(snapshots_for_cluster(self.inputs.snapshots, [self.cluster_id or 0])))
 
     def describe_id_mismatch(self, cluster_id: int, revision: int | None, subject: str) -> str:
-        """Describe a cluster ID mismatch in a sentence that starts with `subject`."""
         note = ""
         if self.predates_recovery(cluster_id, revision):
             note = " (this cluster's ID before an earlier recovery)"
@@ -189,7 +186,6 @@ class ClusterEvidence:
 
 
 def evaluate_member(row: MemberAssessment, cluster: ClusterEvidence) -> MemberAssessment:
-    """Return a copy of a member table row with its verdict and evidence filled in."""
     evaluator = _MemberEvaluator(row, cluster)
     if row.observation is not None and row.observation.latest_status is not None:
         evaluator.evaluate_live(row.observation, row.observation.latest_status)
@@ -203,8 +199,6 @@ def evaluate_member(row: MemberAssessment, cluster: ClusterEvidence) -> MemberAs
 
 
 class _MemberEvaluator:
-    """Collects the evidence about one member and builds its assessment."""
-
     def __init__(self, row: MemberAssessment, cluster: ClusterEvidence) -> None:
         self._row = row
         self._cluster = cluster
@@ -277,10 +271,6 @@ class _MemberEvaluator:
         return self._cluster.has_quorum and bool(status.leader_id) and not has_failed
 
     def _check_data_and_alarms(self, status: MemberStatus) -> None:
-        """Check a live member for diverged data and alarms.
-
-        A CORRUPT alarm is trusted unless the member's hash matches the majority's.
-        """
         kinds = self._cluster.alarms.get(status.member_id, ())
         divergence = self._cluster.divergence
         differs = status.member_id in divergence.outliers or divergence.conflict
@@ -362,7 +352,6 @@ class _MemberEvaluator:
             self._record_failure_cause(state, findings)
 
     def _read_log(self, state: NodeReport) -> tuple[LogFinding, ...]:
-        """Return the findings in the etcd log that are still current according to the log and the live alarms."""
         read_at = to_remote_time(state.clock, self._cluster.inputs.at)
         findings = analyze_log(state.log_tail, read_at=read_at, is_running=state.is_running is True)
         alarms = listed_alarms(self._cluster.view)
@@ -438,7 +427,6 @@ class _MemberEvaluator:
         return f"{ownership} ({listed.label}). The directory is a copy of that member's data"
 
     def _evaluate_database(self, data: DataState, *, is_corrupt: bool) -> None:
-        """Mark a damaged member as a possible rebuild source if its database is intact."""
         if data.peek is not None and not is_corrupt and not self._cluster.is_suspected_corrupt(self._row.id):
             self._can_be_source = True
             revision = data.peek.revision
@@ -567,7 +555,6 @@ class _MemberEvaluator:
             self._evidence.append(fault.evidence)
 
     def _find_expired_certificate(self, endpoint: EndpointObservation) -> FaultEvidence | None:
-        """Return evidence that the member's server or peer certificate has expired, or None."""
         inputs = self._cluster.inputs
         failure = endpoint.status.failure
         peers = [p for p in inputs.observation.peer_certificates if p.member_id == self._row.id]
@@ -581,7 +568,6 @@ class _MemberEvaluator:
         return None
 
     def _find_address_change(self) -> FaultEvidence | None:
-        """Return evidence that the other members have an outdated peer URL for this member, or None."""
         row = self._row
         state = self._row.node_state.value
         if state is None or state.etcd is None:
@@ -610,7 +596,6 @@ def _format_log_finding(finding: LogFinding) -> str:
 
 
 def _find_deleted_files(state: NodeReport | None) -> FaultEvidence | None:
-    """Return evidence that a running member's files were deleted or its data directory is empty, or None."""
     data = state.data if state else None
     if state is None or data is None or data.is_complete:
         return None

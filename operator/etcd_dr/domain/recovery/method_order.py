@@ -1,10 +1,7 @@
-"""Sort recovery candidates by how much data they preserve.
+"""Sort recovery candidates by how much data they preserve, with the recommended method first.
 
-The recommended method comes first. It is followed by reattaching the volumes of deleted PVCs, the methods that lose no
-data, and the remaining possible methods. Methods that are not possible come last.
-
-Among the methods that lose data, a source with a higher revision comes first. The exception is a cluster that was
-bootstrapped again on empty disks. Its data comes last at any revision, because it lacks all earlier writes.
+The data of a cluster that was bootstrapped again on empty disks ranks last at any revision, because it lacks all
+earlier writes.
 """
 
 from __future__ import annotations
@@ -18,7 +15,6 @@ from etcd_dr.domain.snapshots.revision_bump import revision_of
 
 
 def sort_candidates(candidates: Iterable[Candidate], situation: RecoverySituation) -> tuple[Candidate, ...]:
-    """Return the candidates in display order. The sort is stable."""
 
     def rank(candidate: Candidate) -> tuple[float, ...]:
         group = (

@@ -62,11 +62,7 @@ _STARTUP_KEYS_PER_SECOND = 30_000  # One fifth of the measured rate, to allow fo
 
 @dataclass(frozen=True, slots=True)
 class NewMembers:
-    """The members selected for a new cluster.
-
-    `excluded` maps the name of each excluded member to the reason. `preconditions` has an obstacle if the cluster
-    cannot be created.
-    """
+    """The members selected for a new cluster. `excluded` maps each other member's name to the reason."""
 
     members: tuple[NewMember, ...]
     excluded: Mapping[str, str] = field(default_factory=dict)
@@ -82,7 +78,6 @@ class NewMembers:
 
 
 def choose_new_members(assessment: Assessment) -> NewMembers:
-    """Select the members of the new cluster, in the same order as in the assessment."""
     if not any(member.node for member in assessment.members):
         preconditions = Preconditions(
             "the nodes that run etcd are not configured", manual_steps=(_configure_nodes_hint(assessment),)
@@ -111,7 +106,6 @@ def choose_new_members(assessment: Assessment) -> NewMembers:
 
 
 def _configure_nodes_hint(assessment: Assessment) -> str:
-    """Return instructions for configuring the nodes, with an example that uses the members' addresses."""
     hosts = {
         m.name or format_etcd_id(m.id or 0): urlsplit(next(iter(m.peer_urls), "")).hostname for m in assessment.members
     }
@@ -152,7 +146,6 @@ def _find_obstacle(assessment: Assessment, members: Sequence[NewMember]) -> str:
 
 
 def expected_cluster(members: Sequence[NewMember], token: str) -> ExpectedCluster:
-    """Return the cluster that these members will form, including the IDs that etcd will assign."""
     cluster, ids = expected_ids({member.name: member.peer_urls for member in members}, token)
     expected = (
         ExpectedMember(
@@ -175,7 +168,6 @@ def expected_ids(initial_cluster: Mapping[str, Sequence[str]], token: str) -> tu
 
 
 def compute_member_id(peer_urls: Iterable[str], token: str) -> int:
-    """Compute the ID that etcd assigns to a member at bootstrap. The order of the peer URLs does not matter."""
     return _hash_to_id("".join(sorted(peer_urls)).encode() + token.encode())
 
 
@@ -189,14 +181,10 @@ def _hash_to_id(data: bytes) -> int:
 
 @dataclass(frozen=True, slots=True)
 class NewClusterSpec:
-    """The parameters for planning the steps that create a new cluster.
+    """The parameters for planning a new cluster.
 
-    - `survivor` is the member whose data is used, or None if the source is a snapshot.
-    - `restore_point` is set if the change log is replayed on top of the snapshot.
-    - `replaced_cluster_id` is set if the new cluster replaces a cluster that is still serving requests.
-    - `manual_steps` are tasks that the user must complete before anything is stopped.
-    - `is_auth_enabled` is true if etcd authentication is enabled in the source data.
-    - `stale_address_keys` are the keys of API server addresses that have no lease and therefore never expire.
+    `survivor` is None if the source is a snapshot. `replaced_cluster_id` is set if the old cluster is still serving
+    requests. The user must complete `manual_steps` before anything is stopped.
     """
 
     source: SourceChoice
@@ -217,14 +205,12 @@ class NewClusterSpec:
 def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
     """Add the steps that create a new cluster to `plan`.
 
-    1. Run the preflight checks, fetch and verify the source, and wait for any manual steps.
-    2. Stop the etcd clients on all nodes, and build the new data directories locally in parallel.
-    3. Stop etcd on all nodes, and copy the surviving data to this machine.
-    4. Move the old data aside, upload the new data and start the members.
-    5. Wait for the cluster, free space if the database is full, disarm inherited alarms and verify the cluster.
-    6. Remove stale API server addresses, and start the clients on all nodes before any long wait for one of them.
-       Record the new cluster ID in the store and take a snapshot. If a kubelet runs the control plane, wait until
-       Kubernetes works.
+    1. Fetch and verify the source, and wait for any manual steps.
+    2. Stop the etcd clients, and build the new data directories.
+    3. Stop etcd, and back up the surviving data.
+    4. Replace the data and start the members.
+    5. Disarm inherited alarms and verify the cluster.
+    6. Start the clients on all nodes before any long wait for one of them, and take a snapshot.
     """
     assessment = plan.assessment
     members = spec.membership.members
@@ -290,7 +276,6 @@ def plan_new_cluster(plan: StepList, spec: NewClusterSpec) -> None:
 
 
 def _required_local_bytes(assessment: Assessment, spec: NewClusterSpec, *, copied: Sequence[MemberAssessment]) -> int:
-    """Return the disk space in bytes that the recovery requires on this machine."""
     source_bytes = spec.source.plain_size_bytes or 0
     member_count = len(spec.membership.members)
     # The new data directories share one database file, unless etcd will run directly on these files.
@@ -318,7 +303,6 @@ def _members_to_copy(assessment: Assessment, membership: NewMembers) -> list[Mem
 
 
 def _restore_companions(plan: StepList, spec: NewClusterSpec) -> None:
-    """Add the steps that restore missing companion files and overwrite the files that the user selected."""
     replaced = spec.missing_companions.replaced
     plan.start_phase()
     for node in spec.membership.nodes:
@@ -431,14 +415,11 @@ def add_build_steps(plan: StepList, spec: NewClusterSpec) -> None:
 
 @dataclass(frozen=True, slots=True)
 class QuotaUsage:
-    """The database usage and quota that a live member reports."""
-
     in_use_bytes: int
     quota_bytes: int
 
 
 def quota_usage_by_member(observation: Observation) -> dict[int, QuotaUsage]:
-    """Return the quota usage by member ID, omitting members that do not report both their usage and their quota."""
     usage = {}
     for endpoint in observation.endpoints:
         status = endpoint.latest_status

@@ -83,10 +83,9 @@ _UNKNOWN_LOSS = Loss(text="unknown, because no data source is available")
 
 @dataclass(frozen=True, slots=True)
 class NewClusterCandidates:
-    """The rebuild and restore candidates, with the facts needed to recommend one.
+    """The rebuild and restore candidates.
 
-    `diverged_rebuilds` contains a candidate for each diverged version of the data. `has_unreadable_data` is true if a
-    member has data that could not be read and may be newer than every available source.
+    `has_unreadable_data` means that a member may have newer data than any source.
     """
 
     rebuild: Candidate
@@ -98,11 +97,7 @@ class NewClusterCandidates:
 
 @dataclass(frozen=True, slots=True)
 class RecoverySituation:
-    """The inputs for building recovery candidates.
-
-    `tools` lists the available etcdutl versions, or is None if they were not checked. `quota_usage` is keyed by member
-    ID. `log_result` is the result of reading the change log.
-    """
+    """The inputs for building recovery candidates. `tools` is None if the etcdutl versions were not checked."""
 
     assessment: Assessment
     catalog: ProbeResult[Catalog]
@@ -116,7 +111,6 @@ class RecoverySituation:
         return self.catalog.value.snapshots if self.catalog.value else ()
 
     def is_from_rebootstrapped_cluster(self, snapshot: Snapshot) -> bool:
-        """Return whether the snapshot was taken after the cluster was bootstrapped again without its data."""
         rebootstrap = self.catalog.value.unresolved_reset if self.catalog.value else None
         return rebootstrap is not None and rebootstrap.lacks_data(snapshot)
 
@@ -126,16 +120,13 @@ class RecoverySituation:
 
     @property
     def new_membership(self) -> NewMembers:
-        """The members that a new cluster would have."""
         return choose_new_members(self.assessment)
 
     @property
     def rebuild_compatibility(self) -> VersionCompatibility:
-        """The etcd version compatibility for a rebuild from the cluster's own data."""
         return check_version_compatibility(self.assessment, self.new_membership, None, allow_other_minor=True)
 
     def check_preconditions(self, compatibility: VersionCompatibility, *, source_bytes: int) -> Preconditions:
-        """Return the unmet preconditions for creating a new cluster on these nodes."""
         if self.assessment.server is not None:
             return compatibility.preconditions  # The distribution's own commands create the cluster.
         tools = check_restore_tools(self.tools, compatibility, must_bump=not self.options.no_bump)
@@ -269,7 +260,6 @@ def _rebuild_candidate(
 
 
 def _confirm_rebuild(options: PlanOptions, source: MemberAssessment, *, because: str) -> Preconditions:
-    """Require the user to specify both the rebuild method and its source."""
     if options.method is RecoveryMethod.REBUILD and options.member == source.name:
         return NO_PRECONDITIONS
     return Preconditions.require_flags(f"--method rebuild --member {source.name}", because)
@@ -313,10 +303,6 @@ def _candidate_from_member(
 
 
 def _diverged_rebuild_candidates(situation: RecoverySituation) -> Iterator[Candidate]:
-    """Yield a rebuild candidate for each diverged version of the data.
-
-    The source is the member with the highest revision among those that have a configured node.
-    """
     assessment = situation.assessment
     conflict = describe_histories(situation.assessment)
     best: dict[tuple[int | None, bool], MemberAssessment] = {}
@@ -413,7 +399,6 @@ def _restore_candidate(situation: RecoverySituation, choice: SnapshotChoice, sur
 
 
 def _object_restore_hint(assessment: Assessment, choice: SnapshotChoice) -> str:
-    """Suggest restoring deleted objects instead of rolling back a running cluster, or return an empty string."""
     discarded = choice.log_result.discarded_writes if choice.log_result is not None else None
     if discarded is None or not assessment.has_quorum:
         return ""
@@ -427,7 +412,6 @@ def _object_restore_hint(assessment: Assessment, choice: SnapshotChoice) -> str:
 
 
 def _discarded_changes(choice: SnapshotChoice, later: LaterWrites) -> DiscardedWrites | None:
-    """Return the summary of the discarded writes, with a note if it may be incomplete."""
     discarded = choice.log_result.discarded_writes if choice.log_result is not None else None
     if discarded is None or not later.unknown_reason:
         return discarded
@@ -452,7 +436,6 @@ def _restore_loss(situation: RecoverySituation, choice: SnapshotChoice, snapshot
 
 
 def _unmounted_disk_warnings(assessment: Assessment) -> Iterator[str]:
-    """Yield a warning that an unmounted disk could explain the empty or missing data directories."""
     empty = [m.node for m in assessment.members if m.is_empty]
     if empty and not assessment.is_talos:
         yield (
@@ -462,7 +445,6 @@ def _unmounted_disk_warnings(assessment: Assessment) -> Iterator[str]:
 
 
 def _discard_warning(assessment: Assessment, *, is_point_in_time: bool = False) -> str:
-    """Return a warning if a new cluster would discard data that the old cluster can serve, or an empty string."""
     if assessment.has_quorum:
         return _DISCARDS_RUNNING_CLUSTER
     if assessment.is_talos:
@@ -558,7 +540,6 @@ def _compare_with_store(
 
 
 def _wrong_store_warnings(assessment: Assessment) -> tuple[str, ...]:
-    """Warn that the store may belong to a different cluster if only foreign data remains on the members."""
     if any(member.can_be_source for member in assessment.members):
         return ()
     return tuple(

@@ -30,7 +30,6 @@ from etcd_dr.domain.snapshots.manifest import StoredHashKv
 from etcd_dr.hints import ShellCommand, hint
 
 SHORT_DIGEST_LENGTH = 8
-"""The number of hexadecimal digits of the plan digest that the user types to confirm a plan."""
 API_SERVER = "kube-apiserver"
 KUBELET_KUBECONFIG = "/etc/kubernetes/kubelet.conf"
 RENEW_KUBELET_HINT = hint(
@@ -182,7 +181,6 @@ class Plan(RecoveryRecord):
 
     @property
     def digest(self) -> Digest:
-        """The SHA-256 digest of the plan's canonical JSON."""
         return Digest.of_sha256(hashlib.sha256(canonical_json(self)).digest())
 
     @property
@@ -192,7 +190,6 @@ class Plan(RecoveryRecord):
 
     @property
     def required_nodes(self) -> tuple[str, ...]:
-        """The nodes that etcd-dr must connect to. Nodes that have only manual steps are excluded."""
         return tuple(dict.fromkeys(step.node for step in self.steps if step.node and step.kind != "by-hand"))
 
     @property
@@ -201,7 +198,6 @@ class Plan(RecoveryRecord):
         return next((step for step in self.steps if isinstance(step, steps.TakeSnapshot) and step.cluster_id), None)
 
     def step(self, step_id: str) -> Step:
-        """Return the step with the given ID. Raises KeyError if there is no such step."""
         for step in self.steps:
             if step.id == step_id:
                 return step
@@ -209,7 +205,6 @@ class Plan(RecoveryRecord):
 
 
 def aside_suffix(recovery_id: str) -> str:
-    """Return the suffix for a data directory that is moved aside, as in `<data dir>.etcd-dr-<recovery ID>`."""
     return f"etcd-dr-{recovery_id}"
 
 
@@ -274,7 +269,6 @@ class NewMember:
 
 
 def api_server_nodes(assessment: Assessment, nodes: Iterable[str]) -> tuple[str, ...]:
-    """Return the subset of `nodes` on which the kubelet runs a kube-apiserver."""
     if not get_platform(assessment.platform).has_kubelet:
         return ()
     states = {member.node: member.node_state.value for member in assessment.members}

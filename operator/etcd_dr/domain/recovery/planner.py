@@ -1,15 +1,13 @@
 """List the recovery methods, recommend at most one, and build the plan for the chosen method.
 
-- All methods are listed, in the order defined by `sort_methods`. A method that cannot be used includes the reason.
 - The planner recommends the least destructive method that safely restores quorum.
-- The planner recommends nothing if the members' data conflicts, the quorum status is unknown, or the store or a member
-  has data that the cluster is missing. The same applies if there are two data histories, unless one is only a cluster
-  that was bootstrapped again empty. In these cases, the user must investigate and decide.
+- It recommends nothing if the members' data conflicts, the quorum status is unknown, or the store or a member has data
+  that the cluster is missing. The same applies if there are two data histories, unless one is only a cluster that was
+  bootstrapped again empty.
 - A surviving member is preferred over a snapshot, unless the snapshot is newer. A new cluster is not recommended while
   a member has unreadable data, which may be the newest.
 - Reattaching the volumes of deleted PVCs takes precedence over all other methods (`domain/recovery/volumes.py`).
-- Platforms differ only in how the steps operate on the nodes. See `domain/recovery/talos.py` and
-  `domain/recovery/distribution_steps.py`.
+- Platforms differ only in how the steps operate on the nodes.
 """
 
 from __future__ import annotations
@@ -100,7 +98,6 @@ def propose_candidates(situation: RecoverySituation) -> tuple[Candidate, ...]:
 
 
 def _with_regression_loss(candidate: Candidate, assessment: Assessment) -> Candidate:
-    """Add the data that the cluster has already lost to the loss of a method that continues with its current data."""
     if assessment.regression is None or candidate.way not in (
         RecoveryMethod.START,
         RecoveryMethod.REPAIR,
@@ -205,11 +202,6 @@ def choose_candidate(candidates: Sequence[Candidate], options: PlanOptions, *, a
 def build_no_method_error(
     candidates: Sequence[Candidate], assessment: Assessment, *, is_requested: bool = False
 ) -> NothingPossible:
-    """Return the error that explains why no recovery method was chosen.
-
-    The hint lists the command for each possible method or, if there are none, the obstacles. Manual steps come last.
-    The error's `ways` attribute describes all candidates for JSON output.
-    """
     if is_requested:
         problem = combine_problems(map(_explain_not_ready, candidates))
     elif not any(c.command for c in candidates):
@@ -259,7 +251,6 @@ def _explain_not_ready(candidate: Candidate) -> str:
 
 
 def _method_hint(candidate: Candidate, *, stated: str) -> str:
-    """Return a hint with a method's data loss and command. Reasons that are already `stated` are omitted."""
     reasons = [summary for summary in map(problem_summary, candidate.because) if summary not in stated]
     return hint(
         f"Data loss with the {_method_label(candidate)}: {candidate.loss.label}.",
@@ -291,10 +282,6 @@ def _explain_no_recommendation(assessment: Assessment, candidates: Sequence[Cand
 def _reject_ineligible_member(
     candidates: Sequence[Candidate], method: RecoveryMethod | None, member: str, *, cluster: str
 ) -> None:
-    """Raise NothingPossible with a list of the eligible members.
-
-    Does nothing if no method was requested, or if the method has targets that `--member` does not select.
-    """
     eligible = [c for c in candidates if c.way is method and c.target]
     if method is None or (eligible and method not in (RecoveryMethod.REPLACE, RecoveryMethod.REBUILD)):
         return
@@ -409,7 +396,6 @@ def build_plan(
 
 
 def _backup_advice(*, has_external_backups: bool, is_manual: bool) -> Iterator[str]:
-    """Yield a reminder to take a backup if the plan does not take a snapshot itself."""
     if has_external_backups:
         yield (
             "Take a backup now with the tool that normally backs up this cluster. The cluster uses external "
@@ -424,7 +410,6 @@ def _nodes_with_step(steps: Sequence[Step], *kinds: type[Step]) -> frozenset[str
 
 
 def _restart_and_cleanup_advice(steps: StepList, recovery_id: str) -> Iterator[str]:
-    """Yield the restarts and cleanup tasks that the user must perform after the recovery."""
     if nodes := sorted(_nodes_with_step(steps, ReplaceFiles) - _nodes_with_step(steps, FenceWriters)):
         yield (
             f"If kube-apiserver and kube-controller-manager run on {', '.join(nodes)}, restart them. They read "

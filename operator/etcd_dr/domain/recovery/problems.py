@@ -12,12 +12,10 @@ from etcd_dr.hints import hint
 
 
 def problem_summary(description: str) -> str:
-    """Return the line that states the problem."""
     return description.partition("\n")[0]
 
 
 def problem_advice(description: str) -> str:
-    """Return the hint that follows the summary, or an empty string."""
     return description.partition("\n")[2]
 
 

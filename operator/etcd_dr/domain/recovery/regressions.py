@@ -108,10 +108,6 @@ def find_revision_regression(evidence: AssessmentInput, assessment: Assessment) 
 def _last_snapshot_before_rebootstrap(
     evidence: AssessmentInput, newest_member: MemberAssessment, cluster_id: int
 ) -> Snapshot | None:
-    """Return the last verified snapshot from before the cluster was bootstrapped again empty.
-
-    Return None if there is no evidence of such a bootstrap.
-    """
     catalog = evidence.catalog.value
     last_verified = catalog.newest_verified if catalog is not None else None
     if catalog is None or last_verified is None or group_backups_by_cluster(catalog):
@@ -129,7 +125,6 @@ def _last_snapshot_before_rebootstrap(
 def _regression_from_store(
     newest_member: MemberAssessment, stored: str, revision: int, flags: str, *, assessment: Assessment
 ) -> RevisionRegression:
-    """Return the regression of a cluster that lacks the data in `stored`. `flags` select the newest restore point."""
     advice = (
         "Compare the members' revisions to check whether any member still has the missing data. If a member has "
         "the data, stop etcd on all other members, move their data directories aside, and create a new plan. "
@@ -170,7 +165,6 @@ def _regression_from_members(
 
 
 def _written_since_start(member: MemberAssessment) -> int:
-    """Return the maximum number of revisions that the member's cluster wrote since its bootstrap or restore."""
     written = written_range(member.revision or INITIAL_REVISION, entries=member.applied_index)
     return written.up_to - max(INITIAL_REVISION, written.after)
 
@@ -247,7 +241,6 @@ def _describe_history_conflict(member: MemberAssessment, snapshot: Snapshot, sto
 
 
 def find_moved_data_regression(assessment: Assessment) -> RevisionRegression | None:
-    """Return a regression if the cluster has never been written to and a user moved member data away, else None."""
     if assessment.quorum not in (QuorumStatus.HELD, QuorumStatus.MAY_RETURN):
         return None
     revisions = [m.revision for m in assessment.members if m.verdict.may_vote_again and m.revision is not None]
@@ -269,7 +262,6 @@ def find_moved_data_regression(assessment: Assessment) -> RevisionRegression | N
 
 
 def describe_hidden_data(assessment: Assessment) -> str:
-    """Return instructions for recovering hidden data before a new cluster is created, or an empty string."""
     is_needed = assessment.quorum in (QuorumStatus.LOST_FOR_GOOD, QuorumStatus.CANNOT_TELL)
     return combine_problems(_hidden_data_problems(assessment)) if is_needed else ""
 
@@ -337,7 +329,6 @@ def _move_back_hint(node: str, data: DataState) -> str:
 
 
 def highest_recorded_revision(evidence: AssessmentInput, cluster_ids: Collection[int]) -> int:
-    """Return the cluster's highest revision on any member, data directory or snapshot, or 0 if none is known."""
     directories = [
         inspection.data
         for inspection in evidence.inspections
@@ -368,7 +359,6 @@ def is_store_ahead(view: ClusterView, snapshots: Sequence[Snapshot], log: Change
 
 
 def is_unresponsive_member_ahead(view: ClusterView, inspections: Sequence[NodeInspection]) -> bool:
-    """Return whether a running but unresponsive member has a higher revision than all responding members."""
     reported_revisions = {status.member_id: status.revision for _, status in view.statuses}
     running = (
         state.data
@@ -382,7 +372,6 @@ def is_unresponsive_member_ahead(view: ClusterView, inspections: Sequence[NodeIn
 
 
 def snapshots_for_cluster(snapshots: Sequence[Snapshot], cluster_ids: Collection[int]) -> list[Snapshot]:
-    """Return the snapshots that have one of the given cluster IDs, excluding imported snapshots."""
     hex_ids = {format_etcd_id(cluster_id) for cluster_id in cluster_ids}
     return [s for s in snapshots if s.summary.source_kind != "import" and s.summary.cluster_id in hex_ids]
 

@@ -50,10 +50,7 @@ SNAPSHOT_AFTER_REPLACEMENT_REASON = "to check that backups still work after the 
 
 
 def replacement_candidates(assessment: Assessment, rates: RestoreRates, options: PlanOptions) -> Iterator[Candidate]:
-    """Yield a candidate for each replaceable member, voters first.
-
-    If there is no such member, yield a single candidate whose obstacle explains why.
-    """
+    """Yield a candidate for each replaceable member, or else a single candidate with an obstacle."""
     if assessment.has_quorum and assessment.access_problem:  # A member that cannot be checked may be healthy.
         summary = "replace failed members one at a time"
         yield Candidate(way=RecoveryMethod.REPLACE, summary=summary, obstacle=assessment.access_problem, loss=NO_LOSS)
@@ -81,7 +78,6 @@ def replacement_candidates(assessment: Assessment, rates: RestoreRates, options:
 
 
 def replaced_members(assessment: Assessment, target: str) -> tuple[MemberAssessment, ...]:
-    """Return the members in a candidate's target, in replacement order."""
     if any(member.name == target for member in assessment.members):
         return (assessment.member(target),)
     return tuple(assessment.member(name) for name in target.split(","))
@@ -162,7 +158,6 @@ def _describe_effect(member: MemberAssessment, database_bytes: int) -> str:
 
 
 def _manual_steps(assessment: Assessment, member: MemberAssessment) -> tuple[str, ...]:
-    """Return the manual steps for a member whose node is inaccessible. Without quorum, there are no such steps."""
     if not assessment.has_quorum or (member.node and member.node_state.value is not None):
         return ()
     platform = get_platform(assessment.platform)
@@ -315,7 +310,6 @@ def _node_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
 
 
 def _new_machine_hint(assessment: Assessment, member: MemberAssessment) -> str:
-    """Return a hint for adding a machine on which etcd is not set up yet."""
     platform = get_platform(assessment.platform)
     remove = (
         hint("First, remove the old member:", ShellCommand(platform.remove_member(format_etcd_id(member.id))))
@@ -343,7 +337,6 @@ def _version_obstacle(assessment: Assessment, member: MemberAssessment) -> str:
 
 
 def plan_replacement(plan: StepList, candidate: Candidate, lost_files: MissingCompanions) -> None:
-    """Add the steps that replace the candidate's members one at a time."""
     assessment = plan.assessment
     members = replaced_members(assessment, candidate.target)
     database_bytes = assessment.live_database_bytes
@@ -394,7 +387,6 @@ def snapshot_before_replacement(plan: StepList, members: Sequence[MemberAssessme
 
 
 def verify_replaced(plan: StepList, members: Sequence[MemberAssessment], *, others: Sequence[MemberAssessment]) -> None:
-    """Add steps that disarm any leftover CORRUPT alarm and verify the cluster after the members have rejoined."""
     if any("CORRUPT" in member.alarms for member in members):
         plan.disarm(
             ("CORRUPT",), through=others, why="the alarm stays active after the member that raised it is removed"

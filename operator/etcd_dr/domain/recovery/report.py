@@ -105,7 +105,6 @@ class RecoveryReport(RecoveryRecord):
 
 
 def compose_report(plan: Plan, entries: Sequence[JournalEntry]) -> RecoveryReport:
-    """Return the report of a recovery, which may still be incomplete."""
     progress = JournalProgress.of(entries)
     done = [(step, progress.facts.get(step.id, {})) for step in plan.steps if step.id in progress.done]
     safety_step = plan.safety_snapshot_step
@@ -184,10 +183,6 @@ def _seconds_between(started_at: datetime | None, ended_at: datetime | None) -> 
 
 
 def _verified_at(plan: Plan, entries: Sequence[JournalEntry], progress: JournalProgress) -> datetime | None:
-    """Return the time when the last verification step finished, or None if verification is incomplete.
-
-    If the plan has no verification step, the steps that wait for the members are used instead.
-    """
     for kinds in (("verify-cluster", "talos-verify"), ("await-cluster", "talos-await-members")):
         if step_ids := {step.id for step in plan.steps if step.kind in kinds}:
             finish_times = [entry.at for entry in entries if entry.kind is EntryKind.DONE and entry.step in step_ids]
@@ -196,7 +191,6 @@ def _verified_at(plan: Plan, entries: Sequence[JournalEntry], progress: JournalP
 
 
 def _count_discarded_revisions(plan: Plan, source_revision: object, final_revisions: Mapping[str, str]) -> int | None:
-    """Return the number of discarded revisions. `final_revisions` has each node's revision after etcd was stopped."""
     planned = plan.chosen.loss.revisions
     if planned is None or not isinstance(source_revision, int):
         return None
@@ -238,7 +232,6 @@ def _phase_times(plan: Plan, entries: Sequence[JournalEntry]) -> tuple[PhaseTime
 
 
 def _stale_object_advice(facts: StepFacts) -> Iterator[str]:
-    """Yield advice about restored Node objects and webhooks whose machines or services may no longer exist."""
     if unresponsive_nodes := facts.get("silent_nodes"):
         yield hint(
             f"These nodes have not reported their status since the recovery: {unresponsive_nodes}.",
@@ -250,7 +243,6 @@ def _stale_object_advice(facts: StepFacts) -> Iterator[str]:
 
 
 def unrecovered_members(plan: Plan) -> tuple[MemberFact, ...]:
-    """Return the members that the plan does not recover, including configured nodes that have no member."""
     names = set[str]()
     nodes = {member.node for member in plan.expected.members} if plan.expected else set[str]()
     for step in plan.steps:
@@ -271,10 +263,6 @@ def unrecovered_members(plan: Plan) -> tuple[MemberFact, ...]:
 def unrecovered_member_advice(
     plan: Plan, unrecovered: Sequence[MemberFact], cluster_facts: StepFacts
 ) -> tuple[str, ...]:
-    """Return advice that lists the unrecovered members, the fault tolerance and the next command.
-
-    `cluster_facts` was recorded when the cluster became ready. The result is empty if all members were recovered.
-    """
     if not unrecovered:
         return ()
     names = ", ".join(f"{m.name or m.node} ({_verdict_label(m.verdict)})" for m in unrecovered)
@@ -303,7 +291,6 @@ def _verdict_label(verdict: str) -> str:
 
 
 def _markdown_item(text: str) -> str:
-    """Return a hint as a list item, with its commands in code blocks."""
     blocks = []
     for is_command, parts in groupby(hint_parts(text), key=lambda part: isinstance(part, ShellCommand)):
         lines = [part.text if isinstance(part, ShellCommand) else part for part in parts]
@@ -358,7 +345,6 @@ def _format_summary(report: RecoveryReport) -> str:
 
 
 def format_actual_loss(report: RecoveryReport) -> str:
-    """Return the measured loss as text, or an empty string if it is unknown."""
     return "" if report.real_loss_revisions is None else format_count(report.real_loss_revisions, "revision")
 
 

@@ -4,13 +4,11 @@ Snapshots and the change log:
 
 - The default restore point is the end of the change log, which is the cluster's last known state. Skipping a snapshot
   loses no data if the log continues from the previous snapshot.
-- The log is read during planning. If a missing key, damage or an untrusted signature stops the read early, the plan
-  uses the readable part and reports the rest. If no part is readable, only the snapshot is restored.
-- Damaged and unverified snapshots are skipped and reported. If no snapshot is usable by default, the newest snapshot
-  that a flag would allow is offered with that flag.
-- A snapshot taken after a mass deletion is used, because only the user knows whether the deletion was intended. The
-  plan also mentions the pinned snapshot that still has the keys.
-- A snapshot of a cluster that was bootstrapped again empty is used only on request (`lacks_its_data`).
+- If a missing key, damage or an untrusted signature makes part of the log unreadable, the plan stops before that part
+  and reports it.
+- Damaged and unverified snapshots are skipped and reported.
+- A snapshot taken after a mass deletion is used, because only the user knows whether the deletion was intended.
+- A snapshot of a cluster that was bootstrapped again empty is used only on request.
 - A snapshot of another cluster is rejected, because restoring the wrong data is worse than restoring none. An imported
   file has no cluster ID and is used only on request. A Talos snapshot has no cluster ID either, but is accepted because
   etcd-dr stored it for this cluster. Configured external backups are accepted unless they come from several clusters.
@@ -72,10 +70,8 @@ _NO_TRUSTED_SIGNER_NOTE = (
 class LogReadResult:
     """The result of reading the change log up to the selected restore point.
 
-    - `restore_point` is the last point that was read, or None if the log is unreadable.
-    - `segment_interval` is the longest interval between the most recent segments.
-    - `problem` explains why reading stopped before the selected point.
-    - `discarded_writes` describes the later writes. It is set only if the user specified the restore point.
+    `restore_point` is the last point that was read, or None if the log is unreadable. `discarded_writes` is set only if
+    the user specified the restore point.
     """
 
     selection: RestorePointSelection
@@ -109,10 +105,7 @@ def end_of_log(log: ChangeLog, snapshots: Sequence[Snapshot]) -> RestorePoint | 
 def format_restore_point_flags(
     selector: Selector | None, snapshot_id: str, restore_point: LogRestorePoint | None
 ) -> str:
-    """Return the command-line flags that select this restore point, even after newer backups are saved.
-
-    `restore_point` is None if only the snapshot is restored.
-    """
+    """Return the command-line flags that select this restore point, even after newer backups are saved."""
     match selector:
         case AtTime(at):
             return f"--at {format_rfc3339(at)}"
@@ -126,13 +119,11 @@ def format_restore_point_flags(
 
 
 def recent_segment_interval(log: ChangeLog) -> timedelta | None:
-    """Return the longest time that one of the most recent segments covers, or None if there are no segments."""
     recent = log.newest.segments[-_RECENT_SEGMENT_COUNT:] if log.newest is not None else ()
     return max((segment.name.until - segment.name.since for segment in recent), default=None)
 
 
 def spans_after(log: ChangeLog, restore_point: RestorePoint, *, revision: int) -> Iterator[LogSpan]:
-    """Yield the spans of the change log after a restore point, oldest first."""
     for span in log.spans:
         if span.until >= restore_point.at and (segments := tuple(s for s in span.segments if s.name.last > revision)):
             yield LogSpan(span.recording_id, segments)
@@ -154,11 +145,7 @@ def find_external_restore_time(log: ChangeLog, restore_point: RestorePoint) -> d
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChoice:
-    """The snapshot that was chosen for a restore, or the reason why no snapshot is usable.
-
-    `reasons` explains the choice and lists the skipped snapshots. `preconditions` holds the obstacle or the required
-    flags. `log_result` describes the changes to replay on top of the snapshot.
-    """
+    """The snapshot that was chosen for a restore, or the reason why no snapshot is usable."""
 
     snapshot: Snapshot | None
     reasons: tuple[str, ...] = ()
@@ -173,21 +160,18 @@ class SnapshotChoice:
 
     @property
     def revision(self) -> int | None:
-        """The revision of the data to restore."""
         if self.snapshot is None:
             return None
         return self.restore_point.revision if self.restore_point is not None else revision_of(self.snapshot)
 
     @property
     def at(self) -> datetime | None:
-        """The point in time that the restored data represents."""
         if self.snapshot is None:
             return None
         return self.restore_point.at if self.restore_point is not None else self.snapshot.taken_at
 
     @property
     def description(self) -> str:
-        """A description of the restore point for use in messages."""
         if self.restore_point is None or not self.restore_point.changes or self.log_result is None:
             return f"snapshot {self.snapshot.id if self.snapshot else ''}"
         return (
@@ -198,11 +182,10 @@ class SnapshotChoice:
 def select_log_restore_point(
     assessment: Assessment, catalog: Catalog, log: ChangeLog, options: PlanOptions
 ) -> RestorePointSelection | None:
-    """Return the requested restore point in the change log, which defaults to the end of the log.
+    """Return the requested restore point in the change log, or None if the log does not apply.
 
-    Return None if the change log does not apply. In particular, a cluster that is still running with all its data
-    defaults to the newest snapshot, because the end of the log is its current state. Raises the same errors as
-    `select_moment`.
+    A cluster that is still running with all its data defaults to the newest snapshot, because the end of the log is its
+    current state. Raises the same errors as `select_restore_point`.
     """
     if options.selector is not None:
         return select_restore_point(catalog, log, options.selector, now=assessment.assessed_at)
@@ -233,8 +216,7 @@ def choose_snapshot(
 ) -> SnapshotChoice:
     """Return the snapshot to restore and the changes to replay on top of it.
 
-    `log_result` is the result of reading the log up to the point from `select_log_restore_point`. Raises
-    SnapshotNotFound or SnapshotAmbiguous if the selector does not match exactly one snapshot.
+    Raises SnapshotNotFound or SnapshotAmbiguous if the selector does not match exactly one snapshot.
     """
     choice = _with_log(_choose_snapshot(catalog, known_cluster_ids, options, log_result), log_result)
     caution = catalog.cautions.get(choice.snapshot.summary.id) if choice.snapshot is not None else None
@@ -339,7 +321,6 @@ def _explain_no_snapshot(catalog: Catalog, skipped: Sequence[str]) -> str:
 
 
 def is_foreign(snapshot: Snapshot, known_cluster_ids: tuple[int, ...]) -> bool:
-    """Return whether the snapshot is from another cluster. The result is False if either cluster ID is unknown."""
     cluster_id = parse_etcd_id(snapshot.summary.cluster_id)
     return bool(known_cluster_ids) and cluster_id is not None and cluster_id not in known_cluster_ids
 
@@ -376,7 +357,6 @@ def _rejection_reason(
 
 
 def _mass_deletion_notes(catalog: Catalog, chosen: Snapshot) -> tuple[str, ...]:
-    """Return a note if the chosen snapshot lacks the keys from the latest unacknowledged mass deletion."""
     deletions = [
         (snapshot.pin.fall, snapshot.id)
         for snapshot in catalog.snapshots
@@ -401,11 +381,7 @@ def _truncate_skipped(skipped: list[str]) -> tuple[str, ...]:
 
 @dataclass(frozen=True, slots=True)
 class SurvivorChoice:
-    """The surviving member that was chosen for a rebuild, or the reason why no member is usable.
-
-    `reasons` compares the member with the other survivors. `preconditions` holds the obstacle or the required flags.
-    `unreadable_members` lists the members whose data exists but could not be read.
-    """
+    """The surviving member that was chosen for a rebuild, or the reason why no member is usable."""
 
     survivor: MemberAssessment | None
     reasons: tuple[str, ...] = ()
@@ -414,7 +390,6 @@ class SurvivorChoice:
 
 
 def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorChoice:
-    """Return the requested surviving member or, by default, the member with the newest data."""
     survivors = [m for m in assessment.members if _is_usable_source(m)]
     unreadable = tuple(m for m in assessment.members if m not in survivors and _has_unreadable_data(m))
     if not survivors:
@@ -454,7 +429,6 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
 
 
 def unreadable_member_notes(choice: SurvivorChoice) -> tuple[str, ...]:
-    """Return a warning with advice for each member whose data exists but could not be read."""
     return tuple(
         hint(f"cannot read the data on {m.name}, which may be newer", _unreadable_data_advice(m))
         for m in choice.unreadable_members
@@ -471,7 +445,6 @@ def _unreadable_data_advice(member: MemberAssessment) -> str:
 
 
 def _has_unreadable_data(member: MemberAssessment) -> bool:
-    """Return whether the member has a database that could not be read because etcd is running or crash-looping."""
     data = member.data
     if member.verdict is MemberVerdict.DOWN:
         return not has_only_wal(data)  # `describe_hidden_data` reports members that have only a WAL.

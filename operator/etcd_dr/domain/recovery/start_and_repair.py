@@ -55,7 +55,6 @@ _COMPACTION_LOSS = Loss(
 
 
 def no_action_candidate(assessment: Assessment) -> Candidate:
-    """Return the candidate that leaves the cluster unchanged."""
     affected: dict[str, list[MemberAssessment]] = {}
     for member in assessment.members:
         is_running_well = member.verdict in (MemberVerdict.HEALTHY, MemberVerdict.LEARNER)
@@ -81,7 +80,6 @@ def no_action_candidate(assessment: Assessment) -> Candidate:
 
 
 def start_candidate(assessment: Assessment, rates: RestoreRates) -> Candidate:
-    """Return the candidate that starts the stopped members, or waits for them if they are already running."""
     members = startable_members(assessment)
     history = describe_histories(assessment)
     added = [m for m in assessment.members if m.verdict is MemberVerdict.NEVER_STARTED]
@@ -135,7 +133,6 @@ def start_candidate(assessment: Assessment, rates: RestoreRates) -> Candidate:
 
 
 def _first_start_instruction(assessment: Assessment, member: MemberAssessment, *, is_only_new_member: bool) -> str:
-    """Return the manual step for a member that was added but never started and has no configured node."""
     order_advice = (
         ""
         if is_only_new_member
@@ -175,17 +172,13 @@ def _first_start_instruction(assessment: Assessment, member: MemberAssessment, *
 
 
 def _running_wiped_voters(assessment: Assessment) -> list[MemberAssessment]:
-    """Return the voters that have lost their data but are running and waiting for quorum."""
     if assessment.has_quorum:
         return []
     return [m for m in assessment.voters if m.node and m.verdict is MemberVerdict.WIPED and m.is_unresponsive]
 
 
 def startable_members(assessment: Assessment, *, fixed_cause: Cause = Cause.NONE) -> list[MemberAssessment]:
-    """Return the members that a plan can start, assuming that `fixed_cause` has been fixed.
-
-    These members have a reachable node. They are either stopped with intact data, or were added but never started.
-    """
+    """Return the members that a plan can start, assuming that `fixed_cause` has been fixed."""
     has_quorum = assessment.has_quorum
 
     def can_start(member: MemberAssessment) -> bool:
@@ -203,7 +196,6 @@ def _requires_manual_fix(cause: Cause) -> bool:
 
 
 def _has_reached_quota(assessment: Assessment, started: Sequence[MemberAssessment]) -> bool:
-    """Return whether the database of a running member or of a member in `started` has reached its quota."""
     return "NOSPACE" in assessment.alarms or any(member.cause is Cause.NO_SPACE for member in started)
 
 
@@ -283,7 +275,6 @@ def _check_start_preconditions(
 
 
 def repair_candidates(assessment: Assessment, rates: RestoreRates) -> Iterator[Candidate]:
-    """Yield a repair candidate for each detected fault, or a single blocked candidate if there are no faults."""
     candidates = [
         *alarm_repairs(assessment, rates),
         *_address_repairs(assessment, rates),
@@ -300,7 +291,6 @@ def repair_candidates(assessment: Assessment, rates: RestoreRates) -> Iterator[C
 
 
 def alarm_repairs(assessment: Assessment, rates: RestoreRates) -> Iterator[Candidate]:
-    """Yield a repair candidate for each alarm that can be disarmed."""
     has_quorum = assessment.has_quorum
     responding = assessment.reachable_members
     obstacle = "" if has_quorum else "disarming an alarm requires quorum"
@@ -357,7 +347,6 @@ def _probe_warnings(members: Sequence[MemberAssessment]) -> tuple[str, ...]:
 
 
 def _voters_with_new_address(assessment: Assessment) -> list[MemberAssessment]:
-    """Return the voters whose address has changed and can be updated in the member list."""
     return [
         member
         for member in assessment.voters
@@ -405,7 +394,6 @@ def _manual_repairs(assessment: Assessment) -> Iterator[Candidate]:
 
 
 def _repair_instruction(assessment: Assessment, member: MemberAssessment) -> str:
-    """Return the platform-specific instructions for fixing the member's fault manually."""
     platform = get_platform(assessment.platform)
     launch = member.launch
     facts = {
@@ -424,7 +412,6 @@ def _join_names(members: Sequence[MemberAssessment]) -> str:
 
 
 def plan_start_or_repair(plan: StepList, candidate: Candidate) -> None:
-    """Add the steps that fix the candidate's fault, if any, and start the stopped members that have their data."""
     assessment = plan.assessment
     cause = Cause(candidate.target) if candidate.way is RecoveryMethod.REPAIR else Cause.NONE
     plan.add(steps.Preflight)
@@ -497,10 +484,7 @@ def free_space_after_start(
 def initial_cluster_for_join(
     assessment: Assessment, member: MemberAssessment, *, without: Collection[MemberAssessment] = ()
 ) -> dict[str, tuple[str, ...]]:
-    """Return the `--initial-cluster` entries for a joining member, as a mapping from member name to peer URLs.
-
-    The member's own entry comes from its startup settings. `without` lists the members that are removed before it
-    joins.
+    """Return the `--initial-cluster` entries for a joining member.
 
     Duplicate names get a suffix, because etcd treats entries with the same name as one member. This is safe, because
     etcd validates only the URLs (server/etcdserver/api/membership, ValidateClusterAndAssignIDs).

@@ -27,11 +27,7 @@ _RUN_START_KINDS = (EntryKind.BEGUN, EntryKind.RESUMED, EntryKind.ABORTING)
 
 @dataclass(frozen=True, slots=True)
 class StepStatus:
-    """The progress of one plan step.
-
-    `state` is `done`, `open` (started but not finished), `failed`, `undone` or `to-do`. `detail` comes from the step's
-    last journal entry.
-    """
+    """The progress of one plan step. The state `open` means started but not finished."""
 
     id: str
     title: str
@@ -40,7 +36,6 @@ class StepStatus:
     seconds: float | None = None
     detail: str = ""
     instruction: str = ""
-    """The instruction for the user, if this is a manual step."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,9 +137,8 @@ class MonitoredRecoveryState(StrEnum):
 class MonitoredRecovery:
     """A summary of a recovery for monitoring.
 
-    `changed_at` is the time of the last journal entry, or the time when the lock was acquired. `step` and `detail`
-    describe the current failure, or the last entry if nothing has failed. If `is_aborting` is true, the recovery can no
-    longer be resumed.
+    `changed_at` is the time of the last journal entry, or else of acquiring the lock. An aborting recovery cannot be
+    resumed.
     """
 
     recovery_id: str
@@ -158,7 +152,6 @@ class MonitoredRecovery:
 
     @property
     def summary(self) -> str:
-        """A one-line description of the state, in lowercase and without a final period."""
         by = f" (started by {self.by})" if self.by else ""
         subject = f"recovery {self.recovery_id}{by}" if self.recovery_id else "a recovery with an unknown ID"
         activity = "is being aborted" if self.is_aborting else "is in progress"
@@ -178,7 +171,6 @@ class MonitoredRecovery:
 
     @property
     def next_step(self) -> str:
-        """A hint with the commands to run next, or an empty string if the recovery is over."""
         status = f"etcd-dr recover status {self.recovery_id}"
         resume = f"etcd-dr recover resume {self.recovery_id}"
         abort = f"etcd-dr recover abort {self.recovery_id}"
@@ -251,7 +243,6 @@ def _derive_state(
 
 
 def _unresolved_failure(entries: Sequence[JournalEntry]) -> JournalEntry | None:
-    """Return the last failure that was not followed by a resume, an abort or a retry of the step, or None."""
     later_steps: set[str] = set()
     for entry in reversed(entries):
         if entry.kind in _RUN_START_KINDS:

@@ -18,14 +18,12 @@ _FIRST_API_SERVER_TIMEOUT_SECONDS = 30.0
 _API_SERVER_TIMEOUT_SECONDS = 240.0
 _KUBERNETES_TIMEOUT_SECONDS = 300.0
 CurrentOrNewMember = MemberAssessment | NewMember
-"""A member of either the current cluster or the new cluster."""
 
 
 class StepList(list[steps.Step]):
     """Builds a plan's list of steps, assigning IDs and phases and selecting each step's variant for the platform.
 
-    If `takes_snapshots` is false, snapshot steps are omitted. Methods with a `through` parameter send their request to
-    one of those members, which must be running.
+    A `through` parameter lists the running members that can receive the request.
     """
 
     def __init__(self, assessment: Assessment, *, takes_snapshots: bool = True) -> None:
@@ -35,16 +33,11 @@ class StepList(list[steps.Step]):
         self._phase = 0
 
     def start_phase(self) -> None:
-        """Start a new phase, unless the current phase is still empty."""
         if any(step.phase == self._phase for step in self):
             self._phase += 1
 
     def add(self, step: type[steps.Step], *, in_parallel: bool = False, **fields: Any) -> None:
-        """Append a step, dropping any fields that belong to the variant for another platform.
-
-        Texts that are not specified use the class defaults. If `in_parallel` is true, the step joins the current phase
-        even if its type normally starts a new phase.
-        """
+        """Append a step, dropping any fields for another platform. `in_parallel` forces it into the current phase."""
         if not (step.shares_phase or in_parallel):
             self.start_phase()
 
@@ -64,7 +57,6 @@ class StepList(list[steps.Step]):
     def add_on_nodes(
         self, step: type[steps.Step], nodes: Iterable[str], *, in_parallel: bool = False, **fields: Any
     ) -> None:
-        """Append the step once for each node. The steps start a new phase unless `in_parallel` is true."""
         if not in_parallel:
             self.start_phase()
         for node in nodes:
@@ -87,7 +79,6 @@ class StepList(list[steps.Step]):
     # Steps for the members of a running cluster
 
     def remove_member(self, member: MemberAssessment, *, through: Iterable[CurrentOrNewMember]) -> None:
-        """Add a step that removes the member, if it is in the member list."""
         if member.id is not None:
             self.add(
                 steps.RemoveMember, member=member.name, member_id=format_etcd_id(member.id), via=_node_names(through)
@@ -122,7 +113,6 @@ class StepList(list[steps.Step]):
         self.add(steps.DisarmAlarms, alarms=kinds, kinds=kinds, via=_node_names(through), why=why)
 
     def verify(self, serving: Sequence[CurrentOrNewMember], *, lowest_revision: int | None = None) -> None:
-        """Add a step that verifies the running members. `lowest_revision` defaults to the current revision."""
         lowest = self.assessment.min_expected_revision if lowest_revision is None else lowest_revision
         endpoints = [member.endpoint for member in serving if member.endpoint]
         self.add(steps.VerifyCluster, endpoints=endpoints, nodes=_node_names(serving), lowest_revision=lowest)
@@ -131,12 +121,10 @@ class StepList(list[steps.Step]):
     # parallel with the snapshot of the new data, because they are independent.
 
     def start_first_api_server(self, nodes: Sequence[str]) -> None:
-        """Add a step that starts the first node's API server before the others, if there are several nodes."""
         if len(nodes) > 1:
             self.add(steps.StartFirstApiServer, node=nodes[0], deadline_seconds=_FIRST_API_SERVER_TIMEOUT_SECONDS)
 
     def await_api_servers(self, nodes: Sequence[str]) -> None:
-        """Add a phase that waits for the kube-apiserver on each node."""
         if nodes:
             self.add_on_nodes(steps.AwaitApiServer, nodes, deadline_seconds=_API_SERVER_TIMEOUT_SECONDS)
 
@@ -150,7 +138,6 @@ class StepList(list[steps.Step]):
             self.add_on_nodes(steps.RestartKubelet, nodes, why=why)
 
     def verify_kubernetes(self, nodes: Sequence[str]) -> None:
-        """Add the final phases, which run a test pod and wait for all nodes, using the first node's API server."""
         if nodes:
             self.start_phase()
             self.add(steps.VerifyKubernetes, nodes=nodes, deadline_seconds=_KUBERNETES_TIMEOUT_SECONDS)

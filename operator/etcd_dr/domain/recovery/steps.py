@@ -39,13 +39,10 @@ class PlanStep(BaseModel):
     shares_phase: ClassVar[bool] = False
     """Whether the step runs in parallel with the other steps of the current phase instead of starting a new phase."""
     id_suffix_field: ClassVar[str] = "node"
-    """The name of the field whose value is appended to the step ID."""
     etcd_only_fields: ClassVar[tuple[str, ...]] = ()
     """The fields that only the etcd variant uses, if the step has variants for the etcd API and the Talos API."""
     talos_only_fields: ClassVar[tuple[str, ...]] = ()
-    """The fields that only the Talos variant uses."""
     talos_texts: ClassVar[Mapping[str, str]] = {}
-    """Overrides of the default texts for the Talos variant."""
     if TYPE_CHECKING:
         kind: str
 
@@ -64,11 +61,9 @@ class PlanStep(BaseModel):
         return self.kind.startswith("talos-")
 
     def placeholder_values(self) -> dict[str, Any]:
-        """Return the values for the placeholders in the step's default texts."""
         return {name: ", ".join(value) if isinstance(value, tuple) else value for name, value in self}
 
     def with_formatted_texts(self) -> Self:
-        """Return a copy with the placeholders in the default texts filled in. Explicitly set texts are unchanged."""
         values = self.placeholder_values()
         overrides = self.talos_texts if self.is_for_talos else {}
         names = {"title", "why", "check", "undo"} - self.model_fields_set
@@ -361,7 +356,6 @@ class MemberStep(PlanStep):
 
     @property
     def uses_machine_api(self) -> bool:
-        """Whether the step reaches the members through the Talos machine API."""
         return self.is_for_talos
 
     @property
@@ -848,4 +842,3 @@ Step = Annotated[
     | ManualStep,
     Field(discriminator="kind"),
 ]
-"""The union of all step types, discriminated by `kind`."""

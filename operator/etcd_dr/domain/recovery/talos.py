@@ -90,7 +90,6 @@ CLUSTER_TOKEN = ""
 
 
 def existing_cluster_candidates(assessment: Assessment, options: PlanOptions) -> Iterator[Candidate]:
-    """Yield the candidates that keep the existing cluster: do nothing, reboot, disarm an alarm or replace a member."""
     no_action = no_action_candidate(assessment)
     obstacle = _force_new_cluster_obstacle(assessment.members)
     if obstacle and assessment.has_quorum:
@@ -131,7 +130,6 @@ def _start_candidate(assessment: Assessment) -> Candidate:
 
 
 def _repair_candidates(assessment: Assessment) -> Iterator[Candidate]:
-    """Yield a candidate for each alarm that can be disarmed, or a single blocked candidate if there are none."""
     kinds = assessment.alarms
     multiple_alarms = (
         f"Talos can only disarm all alarms at once, and several are active ({', '.join(kinds)})"
@@ -184,7 +182,7 @@ def _replacement_candidates(assessment: Assessment, options: PlanOptions) -> Ite
 
 
 def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorChoice:
-    """Choose the member to rebuild from, preferring responding members and then the highest applied index.
+    """Choose the member to rebuild from, preferring members that respond.
 
     On Talos, a stopped member's database can be inspected only after it has been copied from the node.
     """
@@ -206,7 +204,6 @@ def choose_survivor(assessment: Assessment, options: PlanOptions) -> SurvivorCho
 
 
 def check_new_cluster_preconditions(assessment: Assessment, planned: NewMembers, source_bytes: int) -> Preconditions:
-    """Return the obstacles to wiping the planned nodes and bootstrapping a new cluster."""
     containers = _check_can_wipe([m for m in assessment.members if m.node in planned.nodes and m.has_data])
     obstacles = [
         assessment.split_brain_problem,
@@ -220,17 +217,13 @@ def check_new_cluster_preconditions(assessment: Assessment, planned: NewMembers,
 
 
 def local_bytes_needed(source_bytes: int, copied: Sequence[MemberAssessment]) -> int:
-    """Return the disk space that this machine needs to prepare the source and to copy these members' data."""
     return 4 * source_bytes + 2 * WAL_BYTES + sum((member.database_bytes or 0) + 4 * WAL_BYTES for member in copied)
 
 
 def choose_bootstrap_member(
     assessment: Assessment, planned: NewMembers, source_bytes: int
 ) -> tuple[NewMember | None, str]:
-    """Return the member to bootstrap and an empty string, or None and the reason why no member qualifies.
-
-    The member's node must have enough disk space and a Talos release that can restore the snapshot.
-    """
+    """Return the member to bootstrap, or None and the reason why no member qualifies."""
     problems = []
     for member in _sort_for_bootstrap(planned.members):
         problem = _bootstrap_obstacle(member_on_node(assessment, member.node), source_bytes=source_bytes)
@@ -290,7 +283,6 @@ def _describe_wipe(member: MemberAssessment) -> str:
 
 
 def plan_new_cluster(plan: StepList, new_cluster: NewClusterSpec) -> None:
-    """Add the steps that wipe all nodes, bootstrap one node, and wait for the others to join."""
     assessment = plan.assessment
     nodes = new_cluster.membership.nodes
     target = new_cluster.expected.members[0]
@@ -331,7 +323,6 @@ def plan_new_cluster(plan: StepList, new_cluster: NewClusterSpec) -> None:
 
 
 def plan_existing_cluster(plan: StepList, candidate: Candidate) -> None:
-    """Add the steps for a recovery method that keeps the existing cluster."""
     assessment = plan.assessment
     if candidate.way is RecoveryMethod.REPLACE:
         _plan_replacement(plan, replaced_members(assessment, candidate.target))
@@ -378,10 +369,7 @@ def _plan_replacement(plan: StepList, members: Sequence[MemberAssessment]) -> No
 
 
 def _require_configured_members(assessment: Assessment, members: Sequence[MemberAssessment]) -> list[MemberAssessment]:
-    """Return the members that have a configured node.
-
-    Raises NothingPossible if there are none, because the recovery monitors the cluster through such a node.
-    """
+    """Return the members that have a configured node. The recovery needs one to monitor the cluster."""
     configured = [member for member in members if member.node]
     if configured:
         return configured
@@ -401,7 +389,6 @@ def _await_members(plan: StepList, nodes: Sequence[str], *, via: str, may_be_abs
 
 
 def _force_new_cluster_obstacle(members: Sequence[MemberAssessment]) -> str:
-    """Describe the nodes that would boot with `--force-new-cluster`, including the command to fix each node."""
     return combine_problems(
         hint(
             m.start_obstacle,
@@ -414,7 +401,6 @@ def _force_new_cluster_obstacle(members: Sequence[MemberAssessment]) -> str:
 
 
 def _machine_type_obstacles(assessment: Assessment) -> Iterator[str]:
-    """Yield a problem description for each node whose machine type is `init` or `worker`."""
     for member in assessment.members:
         machine_type = member.talos.machine_type.value if member.talos is not None else ""
         if machine_type == "init":
@@ -434,7 +420,6 @@ def _machine_type_obstacles(assessment: Assessment) -> Iterator[str]:
 
 
 def _uninspected_data_obstacles(assessment: Assessment) -> Iterator[str]:
-    """Yield a problem description for each member that was neither inspected nor declared lost."""
     for member in assessment.members:
         if member.data is None and member.declaration is not UserDeclaration.LOST:
             reason = (
@@ -450,12 +435,10 @@ def _uninspected_data_obstacles(assessment: Assessment) -> Iterator[str]:
 
 
 def _check_can_reboot(members: Sequence[MemberAssessment]) -> Preconditions:
-    """Return an obstacle and restart instructions if any of the members' nodes is a container."""
     return _check_no_containers(members, lambda containers: restart_containers_hint(m.name for m in containers))
 
 
 def _check_can_wipe(members: Sequence[MemberAssessment]) -> Preconditions:
-    """Return an obstacle and replacement instructions if any of the nodes to wipe is a container."""
     return _check_no_containers(members, lambda _: SAVE_AND_REPLACE_CONTAINERS)
 
 
@@ -472,7 +455,6 @@ def _check_no_containers(
 
 
 def restart_containers_hint(names: Iterable[str]) -> str:
-    """Return a hint for restarting Talos containers, which is the equivalent of a reboot."""
     return hint(
         "Restart the containers from the host. This keeps their volumes:",
         ShellCommand(f"docker restart {' '.join(names)}"),
@@ -480,7 +462,6 @@ def restart_containers_hint(names: Iterable[str]) -> str:
 
 
 def _bootstrap_obstacle(member: MemberAssessment, *, source_bytes: int) -> str:
-    """Return the reason why a snapshot cannot be restored on the member's node, or an empty string."""
     talos = member.talos
     if talos is None:
         return ""
@@ -501,10 +482,8 @@ def _bootstrap_obstacle(member: MemberAssessment, *, source_bytes: int) -> str:
 
 
 def _wipe_labels(member: MemberAssessment) -> tuple[str, ...]:
-    """Return the labels of the partitions that hold etcd data on the member's node."""
     return member.talos.wipe_labels if member.talos is not None else (EPHEMERAL,)
 
 
 def fallback_wipe_labels(assessment: Assessment) -> tuple[str, ...]:
-    """Return the partition labels to wipe on an uninspected node, using the longest list of any known node."""
     return max((_wipe_labels(member) for member in assessment.members), key=len, default=(EPHEMERAL,))

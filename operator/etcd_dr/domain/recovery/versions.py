@@ -16,10 +16,7 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 
 @dataclass(frozen=True, slots=True)
 class VersionCompatibility:
-    """The result of checking the nodes' etcd version against the source data.
-
-    `server` is the lowest version on the nodes of the new cluster, or None if it is unknown.
-    """
+    """The result of a version check. `server` is the lowest version on the new cluster's nodes, if known."""
 
     server: EtcdVersion | None
     note: str = ""
@@ -31,12 +28,10 @@ class VersionCompatibility:
 
 
 def format_minor_version(version: EtcdVersion | None) -> str | None:
-    """Return the major and minor version, such as `3.5` for 3.5.30."""
     return None if version is None else f"{version.major}.{version.minor}"
 
 
 def most_common_version(texts: list[str | None]) -> str | None:
-    """Return the most common version, preferring the lower one in a tie, or None if no version is known."""
     counts = Counter(v for v in (EtcdVersion.parse(text) for text in texts if text) if v is not None)
     best = min(counts, key=lambda version: (-counts[version], version), default=None)
     return None if best is None else str(best)
@@ -70,10 +65,7 @@ def check_version_compatibility(
 def check_restore_tools(
     tools: Sequence[EtcdVersion] | None, compatibility: VersionCompatibility, *, must_bump: bool
 ) -> Preconditions:
-    """Return the obstacle or required flag if no suitable restore tool is installed.
-
-    `tools` lists the installed versions. If it is None, the check is skipped.
-    """
+    """Check that a suitable restore tool is installed. If `tools` is None, the check is skipped."""
     if tools is None or choose_version(tools, compatibility.server, must_bump=must_bump) is not None:
         return NO_PRECONDITIONS
     installed = ", ".join(map(str, sorted(tools))) or "none"
@@ -89,7 +81,6 @@ def check_restore_tools(
 
 
 def _lowest_node_version(assessment: Assessment, planned: NewMembers) -> tuple[EtcdVersion | None, str]:
-    """Return the lowest etcd version on the planned nodes, and a note if their minor versions differ."""
     texts = [m.version for m in assessment.members if m.node in planned.nodes and m.version]
     versions = sorted({v for v in map(EtcdVersion.parse, texts) if v is not None})
     if not versions:

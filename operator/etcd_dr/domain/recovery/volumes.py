@@ -59,10 +59,7 @@ _LIST_VOLUMES_HINT = hint(
 
 @dataclass(frozen=True, slots=True)
 class ReleasedVolume:
-    """An unbound volume that previously belonged to a PVC of a member's pod.
-
-    `released_at` is None if the release time is unknown.
-    """
+    """An unbound volume that previously belonged to a member's PVC."""
 
     name: str
     claim: str
@@ -92,7 +89,6 @@ def _bound_volume(report: StatefulSetReport, claim: str) -> str:
 
 
 def _released_volumes(report: StatefulSetReport) -> tuple[ReleasedVolume, ...]:
-    """Return the previous volumes of the StatefulSet's pods, most recently released first."""
     released = []
     for volume in report.volumes.value or ():
         metadata = volume["metadata"]
@@ -125,12 +121,7 @@ def _join_names(items: Iterable[ReleasedVolume | MemberAssessment]) -> str:
 
 
 class VolumeReservation:
-    """Decides which Released volumes to reattach to which members, and builds the candidate and the plan steps.
-
-    - `selected_volumes` has at most one volume for each PVC. `reattached_members` are the members that receive them.
-    - `rebootstrapped_members` appear to belong to a cluster that was bootstrapped again on empty PVCs.
-    - `intact_members` continue with their current data.
-    """
+    """Decides which Released volumes to reattach to which members, with at most one volume for each PVC."""
 
     def __init__(self, situation: RecoverySituation, report: StatefulSetReport) -> None:
         self._situation = situation
@@ -174,14 +165,12 @@ class VolumeReservation:
 
     @classmethod
     def of(cls, situation: RecoverySituation) -> VolumeReservation | None:
-        """Return the volume reservation for the cluster, or None if the members do not run in a StatefulSet."""
         report = situation.assessment.pods
         return cls(situation, report) if report is not None else None
 
     # Current state of the members and volumes
 
     def _claimed_at(self, member: MemberAssessment) -> datetime | None:
-        """Return the creation time of the member's newest PVC, or None if it is unknown."""
         claims = (claim for name, claim in self._report.claims.items() if name.endswith(f"-{member.node}"))
         return max(filter(None, map(_creation_time, claims)), default=None)
 
@@ -222,7 +211,6 @@ class VolumeReservation:
         )
 
     def _member_obstacle(self, member: MemberAssessment) -> str:
-        """Return the reason why the member must not get its previous volume back, or an empty string."""
         if member in self.rebootstrapped_members or _has_no_data(member):
             is_listed = member.id is not None and member.verdict is not MemberVerdict.NEVER_STARTED
             return (
@@ -257,7 +245,6 @@ class VolumeReservation:
 
     @property
     def _members_losing_data(self) -> list[MemberAssessment]:
-        """The members whose current data this recovery discards."""
         return [
             m
             for m in self._members.values()
@@ -318,7 +305,6 @@ class VolumeReservation:
     # The recovery candidate
 
     def build_candidate(self) -> Candidate | None:
-        """Return the candidate for reattaching volumes, or None if the method is not relevant."""
         failure = self._report.volumes.failure
         assessment = self._assessment
         if failure is not None:
@@ -368,7 +354,6 @@ class VolumeReservation:
         return self._situation.options.method is RecoveryMethod.RESERVE
 
     def _selection_obstacle(self) -> str:
-        """Return the reason why a requested volume is unusable or no volume is available, or an empty string."""
         if unknown := sorted(set(self._requested_volumes) - {volume.name for volume in self.released_volumes}):
             available = ", ".join(f"{volume} from PVC {volume.claim}" for volume in self.released_volumes) or "none"
             return (
@@ -511,7 +496,6 @@ class VolumeReservation:
         )
 
     def annotate_candidate(self, other: Candidate) -> Candidate:
-        """Add a note to a rebuild or restore candidate if Released volumes may have newer data."""
         note = (
             hint(
                 f"newer data may be on {_join_names(self.selected_volumes)}",
@@ -534,7 +518,6 @@ class VolumeReservation:
     # The plan steps
 
     def add_steps(self, plan: StepList) -> None:
-        """Add the steps that reattach the volumes, and start the members if they can form a quorum."""
         if not self._has_statefulset:
             for volume in self.selected_volumes:
                 plan.add(steps.ReserveVolume, volume=volume.name, claim=volume.claim)
@@ -633,7 +616,6 @@ class VolumeReservation:
         )
 
     def follow_up_tasks(self) -> Iterator[str]:
-        """Yield the tasks that the user must perform after the recovery."""
         if not self._has_statefulset:
             yield hint(
                 f"Recreate StatefulSet {self._report} and its Secrets, with the same PVC names as before:",
@@ -657,7 +639,6 @@ class VolumeReservation:
             )
 
     def abandon_unused_volumes(self, plan: StepList) -> None:
-        """Add a step that marks the unused Released volumes as abandoned if the plan gives their members other data."""
         bound = {step.volume for step in plan if isinstance(step, steps.BindVolume | steps.ReserveVolume)}
         changed_pods = {step.node for step in plan if isinstance(step, steps.SetDataAside)}
         changed_pods |= {volume.pod for volume in self.released_volumes if volume.name in bound}
@@ -667,7 +648,6 @@ class VolumeReservation:
 
 
 def unsupported_reserve_candidate(situation: RecoverySituation) -> Candidate | None:
-    """Return a blocked candidate if the user requested the reserve method outside a StatefulSet, otherwise None."""
     obstacle = "this method applies only to etcd in a StatefulSet, and no StatefulSet pods were found"
     return _blocked_candidate(obstacle) if situation.options.method is RecoveryMethod.RESERVE else None
 
@@ -683,7 +663,6 @@ def _node_names(members: Iterable[MemberAssessment]) -> list[str]:
 
 
 def _has_no_data(member: MemberAssessment) -> bool:
-    """Return whether the member has no bound PVC or has never stored any data."""
     state = member.node_state.value
     if member.verdict in (MemberVerdict.WIPED, MemberVerdict.NEVER_STARTED):
         return True
@@ -699,11 +678,6 @@ def _bumped_revision(member: MemberAssessment) -> int:
 
 
 def _may_be_rebootstrapped(member: MemberAssessment) -> bool:
-    """Return whether the member could belong to a newly bootstrapped cluster.
-
-    Such a member has no revision bump from a restore. Its ID also matches the ID that etcd derives from its flags, if
-    the flags are known.
-    """
     launch = member.launch
     actual_id = member.id or (member.data.member_id if member.data else None)
     if _bumped_revision(member) > INITIAL_REVISION:

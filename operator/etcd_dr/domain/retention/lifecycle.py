@@ -1,8 +1,4 @@
-"""Compares a bucket's lifecycle rules with the retention policy.
-
-A rule conflicts with the policy if it deletes an object, or moves it to an archive storage class, while the policy
-still keeps it.
-"""
+"""Finds bucket lifecycle rules that delete or archive objects that the retention policy still keeps."""
 
 from __future__ import annotations
 
@@ -56,8 +52,6 @@ class LifecycleAction:
 
 @dataclass(frozen=True, slots=True)
 class RetainedObjects:
-    """The objects in one folder, and how long the configuration keeps them."""
-
     name: str
     folder: str
     max_age: timedelta | None
@@ -95,7 +89,6 @@ def retained_snapshots(
 
 
 def retained_changes(layout: ClusterLayout, keep: timedelta) -> RetainedObjects:
-    """Return how long the change log is kept."""
     reason = f"changes.keep retains the change log for {_format_days(keep)}"
     return RetainedObjects("change log segments", layout.changes, keep, reason)
 
@@ -139,7 +132,6 @@ def matches_any_size(action: LifecycleAction, sizes_bytes: Collection[int]) -> b
 
 
 def describe_conflict(action: LifecycleAction, retained: RetainedObjects) -> LifecycleProblem:
-    """Return the problem to report for a conflicting action."""
     rule = f'lifecycle rule "{escape_unprintable(action.rule_id)}"' if action.rule_id else "an unnamed lifecycle rule"
     objects = retained.name + _format_filter(action, retained.folder)
     if action.after_days is not None:

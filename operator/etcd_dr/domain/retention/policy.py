@@ -98,8 +98,6 @@ _SELF_REPORTED_CODES = (
 
 @dataclass(frozen=True, slots=True)
 class RetentionReason:
-    """A reason to keep or remove a snapshot, with a human-readable explanation."""
-
     code: RetentionReasonCode
     detail: str
 
@@ -113,11 +111,7 @@ _BucketOf = Callable[[Snapshot], str]
 
 @dataclass(frozen=True, slots=True)
 class RetentionPolicy:
-    """How many snapshots to keep.
-
-    A value of 0 or None disables a rule. If all rules are disabled, every snapshot is kept. The newest
-    `min_restore_points` verified snapshots, and at least one, are always kept.
-    """
+    """How many snapshots to keep. A value of 0 or None disables a rule."""
 
     keep_last: int = 0
     keep_hourly: int = 0
@@ -136,8 +130,6 @@ class RetentionPolicy:
 
 @dataclass(frozen=True, slots=True)
 class RetentionDecision:
-    """Whether a snapshot is kept, with all reasons for the decision."""
-
     snapshot: Snapshot
     is_kept: bool
     reasons: tuple[RetentionReason, ...]
@@ -149,7 +141,7 @@ class RetentionDecision:
 
 @dataclass(frozen=True, slots=True)
 class RetentionPlan:
-    """A decision for every readable snapshot, oldest first. Unreadable entries are only reported."""
+    """A decision for every readable snapshot, oldest first."""
 
     cluster: str
     decisions: tuple[RetentionDecision, ...]
@@ -175,7 +167,6 @@ class RetentionPlan:
 
     @property
     def freed_bytes(self) -> int:
-        """The stored size of the snapshots to remove, including their companion files."""
         return sum(decision.snapshot.stored_bytes for decision in self.removed)
 
     def limited_to(self, size_bytes: int) -> RetentionPlan:
@@ -204,8 +195,7 @@ def decide_retention(
 ) -> RetentionPlan:
     """Apply a retention policy to a catalog.
 
-    If `changes` is given, the base snapshots of that change log are also kept. `reserve_for_next` applies the policy as
-    if a new snapshot had been taken at `now`, to free space for it in a full store.
+    `reserve_for_next` counts a new snapshot in advance, to free space for it in a full store.
     """
     # During an unresolved cluster reset, the snapshots with and without the original data are evaluated separately.
     # The next snapshot belongs to the group of the cluster that is running now.
@@ -242,7 +232,6 @@ def decide_retention(
 
 
 def _keep_for_reset(decision: RetentionDecision, detail: str | None) -> RetentionDecision:
-    """Keep the snapshot because of a cluster reset, unless `detail` is None."""
     if not detail:
         return decision
     return _decision(decision.snapshot, [RetentionReason(RetentionReasonCode.CLUSTER_RESET, detail), *decision.reasons])
@@ -257,7 +246,6 @@ def _decide_group(
     changes: RetainedLog | None = None,
     reserve_for_next: bool = False,
 ) -> list[RetentionDecision]:
-    """Apply the policy to one group of snapshots, and return the decisions oldest first."""
     snapshots = sorted(group, key=lambda snapshot: snapshot.order, reverse=True)
     reasons: dict[str, list[RetentionReason]] = {snapshot.summary.id: [] for snapshot in snapshots}
     eligible = []
@@ -290,7 +278,6 @@ def _decision(snapshot: Snapshot, reasons: Sequence[RetentionReason]) -> Retenti
 
 
 def _expire_unsigned_protection(decision: RetentionDecision, newest: Snapshot | None) -> RetentionDecision:
-    """Drop the reasons that rely on an unsigned snapshot's own metadata after `MAX_UNSIGNED_PROTECTION`."""
     if (
         not decision.is_kept
         or newest is None
@@ -306,7 +293,6 @@ def _expire_unsigned_protection(decision: RetentionDecision, newest: Snapshot | 
 
 
 def _exemptions(snapshot: Snapshot, *, cluster: str, now: datetime) -> Iterator[RetentionReason]:
-    """Yield the reasons to keep a snapshot that depend on neither the policy nor other snapshots."""
     if snapshot.pin is not None:
         detail = f": {snapshot.pin.reason}" if snapshot.pin.reason else ""
         yield RetentionReason(RetentionReasonCode.PINNED, f"pinned by {snapshot.pin.by}{detail}")
@@ -367,7 +353,6 @@ def _safety_rules(eligible: Sequence[Snapshot], policy: RetentionPolicy) -> Iter
 
 
 def _evidence_rule(eligible: Sequence[Snapshot]) -> _Rule:
-    """Return a rule that keeps the undamaged snapshots that were most recently drilled or decrypted."""
     drilled = []
     measured = []
     decrypted = []
@@ -401,7 +386,6 @@ def _evidence_rule(eligible: Sequence[Snapshot]) -> _Rule:
 
 
 def _change_log_rule(changes: RetainedLog, eligible: Sequence[Snapshot], policy: RetentionPolicy) -> _Rule:
-    """Return a rule that keeps the snapshots that the change log needs."""
     needed = bases_to_keep(changes, eligible[::-1], time_zone=policy.time_zone)
 
     def base(snapshot: Snapshot) -> RetentionReason | None:
@@ -505,7 +489,6 @@ def _keep_within_rule(eligible: Sequence[Snapshot], length: timedelta) -> _Rule:
 
 
 def _preference(snapshot: Snapshot) -> int:
-    """Rank verified snapshots first and damaged snapshots last. On a tie, `min` picks the first, newest snapshot."""
     if snapshot.is_verified:
         return 0
     return 2 if snapshot.is_damaged else 1
@@ -555,7 +538,6 @@ def forecast_retention(
         return decide_retention(replace(catalog, snapshots=(*present, *simulated)), policy, now=then, changes=changes)
 
     def keep_reason_after(days: int) -> str:
-        """Return why one of the snapshots is still kept after `days`, or an empty string if all are removed."""
         reasons = [
             f"{decision.id}: {decision.reasons[0]}"
             for decision in plan_after(days).kept
@@ -579,10 +561,7 @@ def forecast_retention(
 def _simulated_times(
     policy: RetentionPolicy, *, now: datetime, then: datetime, interval: timedelta
 ) -> Iterator[datetime]:
-    """Yield only those future snapshot times that can affect retention at the time `then`.
-
-    These are the next 31 days, the end of the year, and the times that each rule counts back from `then`.
-    """
+    """Yield only those future snapshot times that can affect retention at the time `then`."""
     rules = (
         (interval, max(policy.keep_last, policy.min_restore_points)),
         (timedelta(hours=1), policy.keep_hourly),
@@ -598,7 +577,6 @@ def _simulated_times(
 
 
 def _simulate_snapshot(template: Snapshot, at: datetime) -> Snapshot:
-    """Return a simulated snapshot taken at the given time. It is verified but has not been drilled."""
     verifications = tuple(
         template.newest_verifications[level] for level in (VerificationLevel.STORED, VerificationLevel.INTACT)
     )

@@ -30,8 +30,6 @@ If a pruned segment is restored by mistake, retention removes it again.
 
 @dataclass(frozen=True, slots=True)
 class UndeletePlan:
-    """The snapshots to restore, oldest first, and all objects to restore."""
-
     snapshots: tuple[HiddenSnapshot, ...]
     snapshot_objects: tuple[HiddenObject, ...]
     segments: tuple[HiddenObject, ...]
@@ -55,7 +53,6 @@ def plan_undelete(
     hidden_objects: Sequence[HiddenObject],
     listed_segments: Sequence[Segment],
 ) -> UndeletePlan:
-    """Return the objects to restore. `hidden_objects` are all hidden objects of the cluster."""
     snapshot_ids = {snapshot.snapshot_id for snapshot in catalog.hidden}
     snapshot_ids |= {snapshot.summary.id for snapshot in catalog.all_snapshots}
     return UndeletePlan(
@@ -86,7 +83,6 @@ def _snapshot_objects(
 def _records(
     layout: ClusterLayout, hidden_objects: Iterable[HiddenObject], snapshot_ids: set[str]
 ) -> Iterator[HiddenObject]:
-    """Yield the cluster's records, the plans and journals of its recoveries, and its removal records."""
     cluster_records = {layout.marker, layout.newest, layout.index, layout.maintenance}
     for hidden in hidden_objects:
         key = hidden.key

@@ -133,7 +133,6 @@ class NewestSnapshots(StoredRecord):
     snapshots: tuple[EarlierSnapshot, ...]
 
     def followed_by(self, newest: EarlierSnapshot, referenced: tuple[EarlierSnapshot, ...]) -> NewestSnapshots:
-        """Return a copy that adds `newest` and drops the snapshots that its manifest refers to."""
         known = {newest.id, *(snapshot.id for snapshot in referenced)}
         return self.replace(snapshots=(*(snapshot for snapshot in self.snapshots if snapshot.id not in known), newest))
 
@@ -176,18 +175,13 @@ class RemovedSnapshot(StoredRecord):
 
 @dataclass(frozen=True, slots=True)
 class CheckedRemoval:
-    """A removal record with the result of its signature check."""
-
     removed: RemovedSnapshot
     signature: SignatureCheck
 
 
 @dataclass(frozen=True, slots=True)
 class VanishedSnapshot:
-    """A snapshot that is missing from the store and has no signed removal record.
-
-    `named_by` describes what still refers to it: a later snapshot, `newest.json` or a running process.
-    """
+    """A snapshot that is missing without a signed removal record. `named_by` is the remaining reference to it."""
 
     snapshot_id: str
     named_by: str
@@ -217,8 +211,6 @@ class UncommittedEntry:
 
 @dataclass(frozen=True, slots=True)
 class RecoveredSnapshot:
-    """The snapshot from which a cluster was successfully recovered, and the time of the recovery."""
-
     snapshot_id: str
     at: datetime
 
@@ -241,13 +233,10 @@ class Catalog:
     recovered: RecoveredSnapshot | None = None
     """The snapshot used by the last successful recovery, or None if there is none or it was not looked up."""
     hidden: tuple[HiddenSnapshot, ...] = ()
-    """Snapshots that delete markers hide, oldest first."""
     hidden_check_failure: HiddenCheckFailure | None = None
-    """Set if it is unknown whether snapshots are hidden."""
 
     @cached_property
     def all_snapshots(self) -> tuple[Snapshot, ...]:
-        """Both trusted and unsigned snapshots, for listing, pinning and deletion."""
         return oldest_first((*self.snapshots, *self.unsigned)) if self.unsigned else self.snapshots
 
     @property
@@ -265,7 +254,6 @@ class Catalog:
         return frozenset(snapshot.snapshot_id for snapshot in self.vanished) - present_ids
 
     def with_trusted(self, snapshot_ids: Collection[str]) -> Catalog:
-        """Return a copy that treats the given unsigned snapshots as trusted."""
         trusted = [snapshot for snapshot in self.unsigned if str(snapshot.id) in snapshot_ids]
         if not trusted:
             return self
@@ -286,16 +274,13 @@ class Catalog:
 
     @cached_property
     def unresolved_reset(self) -> ClusterReset | None:
-        """The unresolved reset, if the cluster was bootstrapped again and still lacks its data."""
         return find_unresolved_reset(self.snapshots)
 
     @cached_property
     def cautions(self) -> Mapping[str, Caution]:
-        """The snapshots that are probably not what a user wants to restore, by ID."""
         return find_cautions(self.snapshots)
 
     def has_cluster_data(self, snapshot: Snapshot) -> bool:
-        """Return False if the snapshot was taken during an unresolved cluster reset."""
         return self.unresolved_reset is None or not self.unresolved_reset.lacks_data(snapshot)
 
     @cached_property
@@ -311,9 +296,9 @@ class Catalog:
         )
 
     def last_taken_at(self, *, now: datetime) -> datetime | None:
-        """Return when the newest snapshot was taken, or None if there is none.
+        """Return when the newest snapshot was taken.
 
-        Snapshots dated in the future are ignored, because they would suspend the schedule until that date.
+        Future dates are ignored, because they would suspend the schedule.
         """
         times = (snapshot.taken_at for snapshot in reversed(self.snapshots))
         return next(
@@ -328,12 +313,10 @@ class Catalog:
 
     @property
     def last_good_drill_at(self) -> datetime | None:
-        """The time of the last successful drill of any snapshot."""
         return next((drill.at for _, drill in self.drills if drill.passed), None)
 
     @property
     def recovered_at(self) -> datetime | None:
-        """The time of the last successful recovery from a snapshot."""
         return self.recovered.at if self.recovered is not None else None
 
     @property
@@ -343,7 +326,6 @@ class Catalog:
 
     @property
     def failed_drill(self) -> tuple[Snapshot, Verification] | None:
-        """The last conclusive drill if it failed, otherwise None."""
         last = self.last_drill
         return last if last is not None and not last[1].passed else None
 

@@ -24,7 +24,6 @@ from etcd_dr.domain.snapshots.snapshot import Snapshot
 from etcd_dr.domain.text import format_count
 
 INITIAL_REVISION = 1
-"""The revision of a cluster that has never been written to."""
 _MIN_RESTORED_FRACTION = 0.8
 """The minimum fraction of keys that a recovery is expected to restore. The others may be newer or have expired."""
 _ACCEPT_AFTER = timedelta(days=30)
@@ -59,7 +58,6 @@ class ClusterReset:
         )
 
     def lacks_data(self, snapshot: Snapshot) -> bool:
-        """Return whether the snapshot was taken after this reset and the reset is still unresolved."""
         return not self.is_resolved and self.includes(snapshot)
 
     def includes(self, snapshot: Snapshot) -> bool:
@@ -103,13 +101,11 @@ def find_resets(snapshots: Iterable[Snapshot]) -> tuple[ClusterReset, ...]:
 
 
 def find_unresolved_reset(snapshots: Iterable[Snapshot]) -> ClusterReset | None:
-    """Return the reset after which the cluster still lacks its data, or None if there is none."""
     resets = find_resets(snapshots)
     return resets[-1] if resets and not resets[-1].is_resolved else None
 
 
 def newest_good(snapshots: Sequence[Snapshot]) -> Snapshot | None:
-    """Return the newest verified snapshot that contains the cluster's data."""
     reset = find_unresolved_reset(snapshots)
     return next(
         (
@@ -141,10 +137,7 @@ def is_from_reset_cluster(
 
 
 def _is_restored(revision: int, entries: int | None) -> bool:
-    """Return whether a database has too few Raft entries for its revision, which means that it was restored.
-
-    Returns False if `entries` is unknown.
-    """
+    """Return whether a database has too few Raft entries for its revision, which means that it was restored."""
     return written_range(revision, entries=entries).after > INITIAL_REVISION
 
 

@@ -77,7 +77,6 @@ class CompanionLimits:
 
 
 def companion_name(origin: str, path: str) -> str:
-    """Return a file's name in the archive. Raises ValueError if the origin or the path is invalid."""
     name = f"{origin}/{path.removeprefix('/')}"
     parse_name(name)
     return name
@@ -99,13 +98,11 @@ def permission_bits(mode: int) -> int:
 
 
 def find_companion(files: Iterable[CompanionFile], *, node: str, path: str) -> CompanionFile | None:
-    """Return the file for `path` on a node, falling back to the copy from the machine that took the snapshot."""
     by_name = {file.name: file for file in files}
     return by_name.get(f"{node}{path}") or by_name.get(f"{LOCAL}{path}")
 
 
 def missing_companions(facts: CompanionsFacts | None, *, node: str, has_file: Callable[[str], bool]) -> tuple[str, ...]:
-    """Return the absolute paths of the node's backed-up files for which `has_file` returns False."""
     if facts is None:
         return ()
     paths = []
@@ -120,7 +117,6 @@ def missing_companions(facts: CompanionsFacts | None, *, node: str, has_file: Ca
 
 
 def pack(files: Iterable[CompanionFile]) -> bytes:
-    """Return a tar archive of the files, sorted by name and without timestamps or owners."""
     buffer = io.BytesIO()
     with tarfile.open(fileobj=buffer, mode="w", format=tarfile.PAX_FORMAT) as archive:
         for file in sorted(files, key=lambda file: file.name):
@@ -132,7 +128,6 @@ def pack(files: Iterable[CompanionFile]) -> bytes:
 
 
 def unpack(body: bytes, *, subject: str, limits: CompanionLimits) -> tuple[CompanionFile, ...]:
-    """Return the files in the archive, sorted by name. Raises SnapshotDamaged if the archive is invalid."""
     files: dict[str, CompanionFile] = {}
     try:
         with tarfile.open(fileobj=io.BytesIO(body), mode="r:") as archive:

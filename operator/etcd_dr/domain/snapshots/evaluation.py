@@ -1,11 +1,9 @@
 """Evaluates the age and status of a cluster's snapshots and drills.
 
-`health`, `doctor`, `readiness`, the break-glass kit and notifications all use these results, so each threshold is
-applied in only one place.
+All commands and notifications use these results, so each threshold is applied in only one place.
 
-The severity is intended for the on-call engineer. An old snapshot is only informational if there is no schedule, as is
-a first snapshot or drill that is not due yet. External backups are assumed to have a schedule, so an old one is a
-warning.
+The severity is intended for the on-call engineer. An old snapshot is only informational if there is no schedule.
+External backups are assumed to have one.
 """
 
 from __future__ import annotations
@@ -68,13 +66,11 @@ class BackupEvaluation:
         return self.severity is Severity.OK
 
     def with_external_hint(self, *, is_external: bool) -> Self:
-        """Replace a hint to take a snapshot with a hint to check the backup tool, if backups are external."""
         suggests_save = _SAVE.text in hint_commands(self.next_step)
         return replace(self, next_step=EXTERNAL_TOOL_HINT) if is_external and suggests_save else self
 
 
 def evaluate_newest(newest: Snapshot, verified: Snapshot) -> BackupEvaluation:
-    """Check whether a recovery can use the newest snapshot, or must fall back to the older `verified` snapshot."""
     if newest.is_verified:
         return BackupEvaluation(Severity.OK, f"the newest snapshot ({newest.id}) is verified")
     fallback = f"A recovery would fall back to a snapshot taken {format_rough_duration(newest.taken_at - verified.taken_at)} earlier"
@@ -94,10 +90,7 @@ def evaluate_newest(newest: Snapshot, verified: Snapshot) -> BackupEvaluation:
 
 
 def evaluate_clock(catalog: Catalog, *, now: datetime) -> BackupEvaluation | None:
-    """Report a newest verified snapshot that is dated in the future. Return None if there is no such problem.
-
-    The result is only informational if the store's timestamp can be used instead.
-    """
+    """Report a newest verified snapshot that is dated in the future."""
     newest = catalog.newest_verified
     if newest is None or not is_in_future(newest.summary.taken_at, now=now):
         return None
@@ -126,15 +119,11 @@ def evaluate_clock(catalog: Catalog, *, now: datetime) -> BackupEvaluation | Non
 
 
 def is_catching_up(resumed_at: datetime, *, now: datetime, interval: timedelta | None, failures: int) -> bool:
-    """Return whether to suppress age alerts because the first snapshot after a pause is still expected.
-
-    `interval` is None if there is no schedule. `failures` is the number of consecutive failed runs.
-    """
+    """Return whether to suppress age alerts because the first snapshot after a pause is still expected."""
     return interval is not None and not failures and now - resumed_at < CATCH_UP_PERIOD
 
 
 def _external_age_limit(thresholds: Thresholds) -> timedelta:
-    """Return the age at which an external backup with an unknown schedule becomes a warning."""
     return _ASSUMED_EXTERNAL_INTERVAL * thresholds.snapshot_stale_warning_intervals
 
 
@@ -149,8 +138,7 @@ def evaluate_age(
 ) -> BackupEvaluation:
     """Evaluate the age of the newest verified snapshot.
 
-    `interval` is the longest time between two runs, or None if no schedule is known. `is_external` means that another
-    tool takes the snapshots. `noun` is the term for the snapshot in the summary.
+    `interval` is the longest time between two runs, or None if no schedule is known.
     """
     age = time_since(taken_at, now=now)
     if age is None:
@@ -187,7 +175,6 @@ def evaluate_nothing_verified(
     watching_since: datetime | None = None,
     is_external: bool = False,
 ) -> BackupEvaluation:
-    """Evaluate a catalog without a verified, trusted snapshot. Snapshots have been expected since `watching_since`."""
     snapshots = catalog.snapshots
     unsigned = len(catalog.unsigned)
     damaged = sum(snapshot.is_damaged for snapshot in snapshots)
@@ -230,7 +217,6 @@ def evaluate_nothing_verified(
 
 
 def evaluate_failed_drill(snapshot: Snapshot, verification: Verification) -> BackupEvaluation:
-    """Return the critical result for a snapshot that failed its drill."""
     return BackupEvaluation(
         Severity.CRITICAL,
         f"the last drill failed to restore snapshot {snapshot.id}: {verification.detail}",
@@ -247,7 +233,6 @@ def evaluate_failed_drill(snapshot: Snapshot, verification: Verification) -> Bac
 def evaluate_drills(
     catalog: Catalog, *, now: datetime, max_age: timedelta | None, watching_since: datetime | None = None
 ) -> BackupEvaluation:
-    """Check that a drill or a real recovery succeeded within `max_age`, which defaults to 90 days."""
     if catalog.failed_drill is not None:
         return evaluate_failed_drill(*catalog.failed_drill)
     succeeded_at = catalog.last_good_drill_at

@@ -34,8 +34,6 @@ class HiddenSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class HiddenCheckFailure:
-    """The reason why the store could not be checked for hidden snapshots."""
-
     error_code: str
     reason: str
     next_step: str

@@ -13,10 +13,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 
 def evaluate_hidden(catalog: Catalog) -> BackupEvaluation | None:
-    """Return the finding about hidden snapshots, or None if there are known to be none.
-
-    The finding is critical if a hidden snapshot is newer than every verified snapshot that is still listed.
-    """
+    """Return the finding about hidden snapshots, or None if there are known to be none."""
     if catalog.hidden_check_failure is not None:
         return evaluate_check_failure(catalog.hidden_check_failure)
     if not catalog.hidden:
@@ -42,7 +39,6 @@ def evaluate_hidden(catalog: Catalog) -> BackupEvaluation | None:
 
 
 def hidden_warnings(catalog: Catalog | None, *, is_critical: bool) -> tuple[str, ...]:
-    """Return the finding as a hint if its severity matches `is_critical`."""
     finding = evaluate_hidden(catalog) if catalog is not None else None
     if finding is None or (finding.severity is Severity.CRITICAL) != is_critical:
         return ()
@@ -58,7 +54,6 @@ def _summarize(hidden: Sequence[HiddenSnapshot]) -> str:
 
 
 def evaluate_check_failure(failure: HiddenCheckFailure) -> BackupEvaluation:
-    """Return the finding for a bucket whose versions cannot be listed."""
     return BackupEvaluation(
         Severity.WARNING if failure.is_versioned else Severity.INFO,
         f"cannot check whether delete markers hide snapshots: {failure.reason}",

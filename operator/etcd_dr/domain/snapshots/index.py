@@ -41,13 +41,11 @@ class IndexEntry(NamedTuple):
     """A digest of the names, sizes and times of the objects in the snapshot's folder."""
     summary: SnapshotSummary
     digest: str
-    """The manifest's digest, which later manifests use to refer to it."""
     signed_by: str
     """The public key that signed the manifest. Empty if any of the snapshot's records has no known signer."""
     is_attested: bool
     """Whether that key signed `vouched.json` instead of the manifest."""
     keys: tuple[str, ...]
-    """The public keys that signed any of the snapshot's records."""
 
 
 _ENTRIES = TypeAdapter(list[IndexEntry])
@@ -78,7 +76,7 @@ class IndexHead(StoredRecord):
 class IndexBlock:
     """Up to `BLOCK_ENTRIES` snapshots. The entries are parsed immediately, and the complete records on demand.
 
-    Raises ManifestInvalid if the entries cannot be parsed. `subject` is the URL of the index, for error messages.
+    Raises ManifestInvalid if the entries cannot be parsed.
     """
 
     def __init__(self, sizes: BlockSizes, body: bytes | memoryview, *, subject: str) -> None:
@@ -112,13 +110,10 @@ class IndexBlock:
 
 @dataclass(frozen=True, slots=True)
 class IndexedRecords:
-    """The location of a snapshot's complete records in the index."""
-
     block: IndexBlock
     row: int
 
     def load(self) -> SnapshotRecords:
-        """Parse the records. Raises ManifestInvalid if the block is damaged."""
         try:
             return _parse_records(self.block, self.row)
         except (ValueError, IndexError, zlib.error) as error:
@@ -127,8 +122,6 @@ class IndexedRecords:
 
 @dataclass(frozen=True)
 class CatalogIndex:
-    """The index blocks of one cluster, as of the time `at`."""
-
     at: datetime
     blocks: tuple[IndexBlock, ...] = ()
 
@@ -205,7 +198,6 @@ def _schema_fingerprint() -> str:
 
 
 def _schema_names(annotation: Any) -> Iterator[str]:
-    """Yield the field names and enum values of a type and of all types nested in it."""
     for argument in get_args(annotation):
         yield from _schema_names(argument)
     if not isinstance(annotation, type):

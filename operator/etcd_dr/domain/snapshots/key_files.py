@@ -18,7 +18,6 @@ from etcd_dr.hints import ShellCommand, hint
 PROVIDERS = ("aescbc", "aesgcm", "secretbox")
 """The encryption providers whose keys are stored in the EncryptionConfiguration file."""
 ENCRYPTED_PREFIXES = tuple(f"k8s:enc:{provider}:v1:".encode() for provider in PROVIDERS)
-"""The prefixes of etcd values that were encrypted with a key from the EncryptionConfiguration file."""
 _KEY_FILE_NAME = re.compile(r"/enc(ryption)?([-_]provider)?([-_]config(uration)?)?\.(ya?ml|json)$")
 _KEY_FILE_FLAG = re.compile(rb"--encryption-provider-config[= ]['\"]?(/[^\s'\",]+)")
 
@@ -29,12 +28,10 @@ def is_key_file(file: CompanionFile) -> bool:
 
 
 def has_key_file_name(path: str) -> bool:
-    """Return whether the path has a file name that is commonly used for an EncryptionConfiguration."""
     return _KEY_FILE_NAME.search(path) is not None
 
 
 def key_files_in_use(files: Iterable[CompanionFile]) -> frozenset[str]:
-    """Return the names of the key files that the API server manifests among `files` refer to."""
     names = set()
     for file in files:
         for path in _KEY_FILE_FLAG.findall(file.body):
@@ -94,7 +91,6 @@ def _display_name(name: str) -> str:
 
 
 def newest_key_file_problem(catalog: Catalog) -> KeyFileProblem | None:
-    """Return the key file problem of the snapshot that a recovery would use, if it has one."""
     newest = catalog.newest_verified
     if newest is None:
         return None

@@ -22,11 +22,7 @@ from etcd_dr.hints import ShellCommand, hint
 
 @dataclass(frozen=True, slots=True)
 class AvailableKeys:
-    """The public keys of the identities that a command can decrypt with.
-
-    `opaque_identities` lists the identity files whose public key is unknown. `next_recipients` are the recipients
-    configured for new snapshots.
-    """
+    """The public keys of the available identities. `opaque_identities` are files whose public key is unknown."""
 
     recipients: frozenset[str] = frozenset()
     opaque_identities: tuple[str, ...] = ()
@@ -108,9 +104,7 @@ def needed_keys(
 ) -> tuple[NeededKey, ...]:
     """Return the additional keys needed to decrypt all snapshots, starting with the key that decrypts the most.
 
-    `snapshots` are ordered oldest first, and snapshots with missing data are ignored. If no identity is available, the
-    keys for `in_use` are assumed to exist. The default is the configured recipients, or else those of the newest
-    encrypted snapshot.
+    `snapshots` are ordered oldest first. If no identity is available, the keys for `in_use` are assumed to exist.
     """
     if in_use is None:
         newest = next((snapshot.recipient_sets for snapshot in reversed(snapshots) if snapshot.recipient_sets), ())

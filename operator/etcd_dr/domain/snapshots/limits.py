@@ -18,7 +18,6 @@ class SnapshotLimits:
     """
 
     call_deadline: float = 5.0
-    """The timeout for a short call, such as a status request or a read."""
     stall_deadline: float = 30.0
     """The maximum time between two messages of a stream."""
     total_deadline: float | None = None
@@ -26,13 +25,11 @@ class SnapshotLimits:
     attempts: int = 3
     """The maximum number of members to try."""
     hash_live_members: bool = True
-    """Whether to compare the snapshot with the HashKV results of live members."""
     hashed_by: Literal["member", "copy"] = "member"
     """Whether a member computes its own hash, or etcd-dr computes it from a second snapshot of that member."""
     hash_max_bytes: int = 4 * _GIB
     """The database size above which only one follower is queried for its hash."""
     witness_count: int = 2
-    """The number of members to query for their hash if the database does not exceed `hash_max_bytes`."""
     max_applied_lag: int = 1000
     """The maximum number of committed but unapplied Raft entries on a member that serves a snapshot."""
     names_in_clear: bool = False
@@ -43,7 +40,6 @@ class SnapshotLimits:
         return replace(self, hash_live_members=self.hash_live_members and is_enabled, hashed_by="copy", witness_count=1)
 
     def stream_deadline(self, database_bytes: int) -> float:
-        """Return the timeout in seconds for streaming a database of the given size."""
         if self.total_deadline is not None:
             return self.total_deadline
         return 300.0 * (1 + math.ceil(database_bytes / _GIB))

@@ -86,7 +86,6 @@ class DatabaseFacts(StoredRecord):
 
     @property
     def misrecorded_members(self) -> tuple[MisrecordedMember, ...]:
-        """The entries of `misrecorded` that have a valid ID and a state that this release recognizes."""
         kinds = {kind.value: kind for kind in ActualRole}
         return tuple(
             MisrecordedMember(member_id, entry.name, kinds[entry.is_really])
@@ -107,7 +106,6 @@ class StageFacts(StoredRecord):
 
 
 def recipients_of(stages: Sequence[StageFacts]) -> frozenset[str]:
-    """Return the age recipients in the stages. The set is empty if the data is unencrypted or none were recorded."""
     recipients: set[str] = set()
     for stage in stages:
         value = stage.parameters.get("recipients", ()) if stage.name == "age" else ()
@@ -116,10 +114,7 @@ def recipients_of(stages: Sequence[StageFacts]) -> frozenset[str]:
 
 
 def plugin_of(recipient: str) -> str:
-    """Return the plugin name in an age recipient, such as `yubikey`, or `pq` for a post-quantum recipient.
-
-    Returns an empty string for native age recipients and SSH keys.
-    """
+    """Return the plugin name in an age recipient, such as `yubikey` or `pq` (post-quantum), or an empty string."""
     match = _PLUGIN_RECIPIENT.fullmatch(recipient)
     return match[1].lower() if match else ""
 
@@ -288,7 +283,6 @@ class ComparedChanges(StoredRecord):
 
     @property
     def agreed_after(self) -> int | None:
-        """The revision after which the change log matches the snapshot, or None if it does not match."""
         return self.after if self.agrees else None
 
 

@@ -42,12 +42,10 @@ class MassDeletionThresholds:
     hold: timedelta = timedelta(days=7)
 
     def is_mass_deletion(self, before: int, after: int) -> bool:
-        """Return whether the decrease in the key count reaches both thresholds."""
         lost = before - after
         return lost >= self.min_keys and 100.0 * lost >= self.fall_percent * before
 
     def detect_drop(self, before: int, before_at: datetime, after: int, at: datetime) -> KeyCountDrop | None:
-        """Return the drop between two key counts, or None if it is below the thresholds."""
         if not self.is_mass_deletion(before, after):
             return None
         return KeyCountDrop(keys_before=before, before_at=before_at, keys_after=after, at=at)
@@ -90,7 +88,6 @@ def add_reading(readings: Sequence[KeyReading], newest: KeyReading, *, within: t
 
 
 def drop_between_readings(readings: Sequence[KeyReading], thresholds: MassDeletionThresholds) -> KeyCountDrop | None:
-    """Return the drop from the highest reading in the window to the newest, or None if it is below the thresholds."""
     highest = readings[0]
     newest = readings[-1]
     return thresholds.detect_drop(highest.counted, highest.at, newest.counted, newest.at)
@@ -99,7 +96,6 @@ def drop_between_readings(readings: Sequence[KeyReading], thresholds: MassDeleti
 def drop_since_snapshot(
     snapshot: Snapshot | None, reading: KeyReading, thresholds: MassDeletionThresholds
 ) -> KeyCountDrop | None:
-    """Return the drop from a snapshot to a reading, or None if it is too small or the two are not comparable."""
     if snapshot is None or snapshot.non_event_keys is None:
         return None
     summary = snapshot.summary
@@ -116,7 +112,6 @@ def drop_since_snapshot(
 
 
 def drop_between_snapshots(catalog: Catalog, thresholds: MassDeletionThresholds) -> KeyCountDrop | None:
-    """Return the drop between the last two verified snapshots, or None if they show no mass deletion."""
     verified = [snapshot for snapshot in catalog.snapshots if snapshot.is_verified][-2:]
     if len(verified) < 2:
         return None
@@ -148,28 +143,21 @@ def last_snapshot_before_drop(
 
 
 def is_after_drop(snapshot: Snapshot, drop: KeyCountDrop) -> bool:
-    """Return whether the snapshot's key count is closer to the count after the drop than to the count before it."""
     keys = _key_count(snapshot)
     return keys - drop.keys_after < drop.keys_before - keys
 
 
 def _key_count(snapshot: Snapshot) -> int:
-    """Return the snapshot's key count, excluding Events if they were counted."""
     return snapshot.summary.live_keys if snapshot.non_event_keys is None else snapshot.non_event_keys
 
 
 def is_drop_recorded(catalog: Catalog, drop: KeyCountDrop) -> bool:
-    """Return whether a pin already records this mass deletion or a later one."""
     pins = (snapshot.pin for snapshot in catalog.snapshots)
     return any(pin is not None and pin.fall is not None and pin.fall.at >= drop.at for pin in pins)
 
 
 def undo_command(namespace: str = "", *, prefix: str = "") -> str:
-    """Return the command that previews restoring a namespace's deleted objects.
-
-    Without a namespace, the command lists all deleted objects. An invalid namespace gives an empty string. `prefix`
-    selects the Kubernetes cluster if several share one etcd.
-    """
+    """Return the command that previews restoring deleted objects, or an empty string for an invalid namespace."""
     cluster = f" --etcd-prefix {shlex.quote(prefix)}" if prefix else ""
     if not namespace:
         return f"etcd-dr objects list --deleted{cluster}"
@@ -179,7 +167,6 @@ def undo_command(namespace: str = "", *, prefix: str = "") -> str:
 
 
 def undo_hint(drop: KeyCountDrop) -> str:
-    """Return a hint that shows which objects can be restored."""
     if not drop.namespaces:
         return hint("List the deleted objects:", ShellCommand(undo_command()))
     first, *others = drop.namespaces
@@ -188,7 +175,6 @@ def undo_hint(drop: KeyCountDrop) -> str:
 
 
 def pin_reason(drop: KeyCountDrop, *, earlier: Pin | None = None) -> str:
-    """Return the reason for a mass-deletion pin, preserving the reason of an earlier pin of another kind."""
     reason = (
         f"mass deletion: the key count dropped from {drop.keys_before} at {drop.before_at:%Y-%m-%d %H:%M} UTC to "
         f"{drop.keys_after} at {drop.at:%Y-%m-%d %H:%M} UTC ({-drop.percent:.0f}%)"
@@ -200,9 +186,7 @@ def pin_reason(drop: KeyCountDrop, *, earlier: Pin | None = None) -> str:
 
 @dataclass(frozen=True, slots=True)
 class MassDeletion:
-    """An unacknowledged mass deletion, with the IDs of the pinned snapshot and the first snapshot after the
-    deletion.
-    """
+    """An unacknowledged mass deletion."""
 
     drop: KeyCountDrop
     snapshot_id: str
@@ -210,7 +194,6 @@ class MassDeletion:
 
 
 def find_unacknowledged_deletion(catalog: Catalog, *, hold: timedelta, now: datetime) -> MassDeletion | None:
-    """Return the newest mass deletion that is still pinned and no older than `hold`, or None if there is none."""
     pinned = [
         (snapshot.pin.fall, snapshot)
         for snapshot in catalog.snapshots

@@ -61,12 +61,10 @@ class ObservedMember:
 
     @property
     def label(self) -> str:
-        """The member's name, or its endpoint if the name is unknown."""
         return self.member.name if self.member and self.member.name else self.endpoint
 
     @property
     def id(self) -> int | None:
-        """The member ID, or None if the endpoint did not respond."""
         return self.status.member_id if self.status else None
 
     @property
@@ -91,8 +89,6 @@ class ObservedMember:
 
 @dataclass(frozen=True, slots=True)
 class RankedMember:
-    """A member with the reason why it was accepted or rejected as a snapshot source."""
-
     observed: ObservedMember
     reason: str
     warnings: tuple[str, ...] = ()
@@ -106,8 +102,6 @@ class RankedMember:
 
 @dataclass(frozen=True, slots=True)
 class MemberChoice:
-    """The possible snapshot sources in order of preference, and the rejected members."""
-
     candidates: tuple[RankedMember, ...]
     rejected: tuple[RankedMember, ...]
     quorum_revision: int | None
@@ -187,7 +181,6 @@ def _lag_reason(observed: ObservedMember, quorum_revision: int | None, max_appli
 
 
 def proxy_candidate(observed: ObservedMember) -> RankedMember:
-    """Return the candidate for an endpoint that distributes its requests among the members."""
     warning = (
         f"{observed.endpoint} is a gRPC proxy, so the member that sent the snapshot is unknown. Specify the client "
         "URL of each member instead, with --endpoints URL,URL,URL"
@@ -293,10 +286,6 @@ def _distinct_voters(members: tuple[ObservedMember, ...], cluster_id: int) -> tu
 
 
 def no_candidate_error(choice: MemberChoice, *, platform: str) -> EtcdError:
-    """Return the error to raise if no member can serve a snapshot.
-
-    If all members failed with a TLS error, or all with a permission error, that error type is used.
-    """
     reasons = {member.observed.label: member.reason for member in choice.rejected}
     details = "; ".join(f"{label}: {reason}" for label, reason in reasons.items())
     if len(set(reasons.values())) == 1 and len(reasons) > 1:

@@ -44,7 +44,6 @@ class KeyCountDrop(StoredRecord):
 
     @property
     def percent(self) -> float:
-        """The percentage of keys that were deleted."""
         return 100.0 * self.lost / self.keys_before if self.keys_before else 0.0
 
 

@@ -15,7 +15,6 @@ from etcd_dr.domain.text import format_count, singular_or_plural
 from etcd_dr.hints import ShellCommand, hint
 
 _BASELINE_PERIOD = timedelta(days=30)
-"""How far back to search for a snapshot to compare with the newest one."""
 _REPLACEMENT_GRACE_PERIOD = timedelta(hours=1)
 """How long a member can be missing before it is reported. This allows time to replace a member."""
 _MAX_NAMES = 3
@@ -25,9 +24,8 @@ _DIGITS = re.compile(r"\d+")  # The names of kubelet certificates contain a date
 def find_regressions(snapshots: Sequence[Snapshot]) -> Iterator[BackupEvaluation]:
     """Report regressions in the newest snapshot that would otherwise be noticed only during a recovery.
 
-    Routine changes, such as upgrades, node replacements, key rotations and defragmentation, are not reported. To keep
-    the check fast, the only baseline is the oldest snapshot of the last 30 days. Unverified snapshots are not compared,
-    nor are imports, which lack most of the metadata. `snapshots` are ordered oldest first.
+    To keep the check fast, the only baseline is the oldest verified snapshot of the last 30 days. Imports are skipped
+    because they lack most of the metadata. `snapshots` are ordered oldest first.
     """
     newest = next(filter(_is_comparable, reversed(snapshots)), None)
     if newest is None:
@@ -116,7 +114,6 @@ def _companion_names(manifest: Manifest) -> set[str]:
 
 
 def _companions_by_path(manifest: Manifest) -> dict[str, str]:
-    """Map the normalized path of each companion file to its full name."""
     return {_normalize_path(name): name for name in sorted(_companion_names(manifest), reverse=True)}
 
 
@@ -165,7 +162,6 @@ def _check_authentication(before: Manifest, newest: Manifest) -> Iterator[Backup
 
 
 def _check_encryption(recent: Sequence[Snapshot]) -> Iterator[BackupEvaluation]:
-    """Report unencrypted snapshots that were taken after an encrypted one."""
     encrypted_indexes = [index for index, snapshot in enumerate(recent) if snapshot.is_encrypted]
     unencrypted = (
         [snapshot for snapshot in recent[encrypted_indexes[0] :] if not snapshot.is_encrypted]

@@ -59,7 +59,6 @@ def parse_relative_time(text: str, *, now: datetime) -> tuple[datetime, str] | N
 
 
 def _parse_day_and_time(text: str, now: datetime) -> tuple[datetime, str] | None:
-    """Parse a day, a time of day, or both. Raises ValueError or KeyError for an invalid time, date or zone."""
     clock = _CLOCK.search(text)
     zone = _parse_zone(clock["zone"]) if clock is not None else None
     day_text = f"{text[: clock.start()]} {text[clock.end() :]}" if clock is not None else text

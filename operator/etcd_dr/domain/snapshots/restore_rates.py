@@ -32,7 +32,6 @@ class RestoreRates:
 
     @classmethod
     def observed(cls, snapshots: Sequence[Snapshot], *, platform: str = "") -> RestoreRates:
-        """Return the platform's default rates, with the snapshot rate measured from the last few `snapshots`."""
         rates = cls(**get_platform(platform).timings)
         manifests = [snapshot.manifest for snapshot in snapshots[-_MAX_SAMPLES:]]
         samples = [
@@ -43,7 +42,6 @@ class RestoreRates:
         return replace(rates, snapshot_bytes_per_second=median(samples)) if samples else rates
 
     def fetch_seconds(self, *, stored_bytes: int, plain_bytes: int) -> float:
-        """Estimate the time to download, decode and verify a snapshot."""
         transfer_seconds = max(
             stored_bytes / self.download_bytes_per_second, plain_bytes / self.decode_bytes_per_second
         )
@@ -54,5 +52,4 @@ class RestoreRates:
         return self.restore_seconds_per_gigabyte * plain_bytes / 1e9
 
     def serve_seconds(self, *, keys: int | None) -> float:
-        """Estimate the time from starting etcd until it serves requests."""
         return self.start_seconds + (keys or 0) * self.start_seconds_per_key + self.election_seconds

@@ -41,7 +41,6 @@ Few clusters reach this rate multiplied by the safety factor, even at peak load.
 _MAX_WRITE_RATE = 100_000.0
 """A write rate that etcd cannot reach. A higher value indicates bad data, such as imports from two clusters."""
 _MIN_SAMPLE_SECONDS = 60.0
-"""The minimum time between two snapshots for a meaningful write rate."""
 _MIN_SLACK = 100
 _MAX_ESTIMATE = (1 << 62) - 1
 _MAX_REVISION = (1 << 63) - 1
@@ -89,10 +88,7 @@ def highest_logged(revisions: Iterable[int], *, snapshots: Sequence[Snapshot], u
 
 
 def revisions_per_second(snapshots: Sequence[Snapshot]) -> float | None:
-    """Return the highest write rate between consecutive snapshots of the same history, or None if it is unknown.
-
-    Pairs less than a minute apart are skipped. `snapshots` are ordered oldest first.
-    """
+    """Return the highest write rate within one history, or None if it is unknown. `snapshots` are oldest first."""
     rates = [
         (revision_of(newer) - revision_of(older)) / _seconds_between(older, newer)
         for older, newer in itertools.pairwise(snapshots)
@@ -139,7 +135,6 @@ class WrittenRevisions(NamedTuple):
 
 
 def written_range(revision: int, *, entries: int | None) -> WrittenRevisions:
-    """Return the revisions that `entries` Raft entries may have written. If the count is unknown, return all."""
     return WrittenRevisions(0 if entries is None else max(0, revision - entries), revision)
 
 
@@ -226,5 +221,4 @@ def revisions_between(written: Iterable[WrittenRevisions], *, after: int, up_to:
 
 
 def revision_of(snapshot: Snapshot) -> int:
-    """Return the revision that etcd has after it loads the snapshot."""
     return snapshot.summary.revision

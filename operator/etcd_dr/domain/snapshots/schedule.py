@@ -47,11 +47,9 @@ class CronSchedule:
     jitter: timedelta = timedelta(0)
 
     def next_after(self, timestamp: datetime) -> datetime:
-        """Return the first scheduled time strictly after `timestamp`."""
         return next(slot for slot in self._slots(timestamp) if slot > timestamp)
 
     def last_at_or_before(self, timestamp: datetime) -> datetime:
-        """Return the latest scheduled time at or before `timestamp`."""
         just_after = (timestamp + timedelta(minutes=1)).astimezone(ZoneInfo(self.time_zone))
         backwards = (slot.astimezone(UTC) for slot in CronSim(self.fields, just_after, reverse=True))
         slot = next(slot for slot in backwards if slot <= timestamp)
@@ -60,14 +58,12 @@ class CronSchedule:
         return slot
 
     def start_of(self, slot: datetime) -> datetime:
-        """Return the start time of a run, which is its scheduled time plus the jitter."""
         if not self.jitter:
             return slot
         seed = sha256(f"{self.name} {slot.astimezone(UTC).isoformat()}".encode()).digest()
         return slot + self.jitter * (int.from_bytes(seed[:8], "big") / 2**64)
 
     def longest_gap(self, timestamp: datetime) -> timedelta:
-        """Return the longest interval between upcoming runs, which is the basis for the snapshot age limits."""
         slots = islice(self._slots(timestamp), _GAP_SAMPLE_SLOTS)
         return max(later - earlier for earlier, later in pairwise(slots))
 
@@ -100,13 +96,12 @@ def next_run(schedule: CronSchedule, *, newest_taken_at: datetime | None, now: d
 
 
 def retry_delay(*, failures: int, gap: timedelta) -> timedelta:
-    """Return the backoff after one or more consecutive failures. It doubles up to 15 minutes or half of `gap`."""
     doubled = _INITIAL_RETRY_DELAY * (1 << min(failures - 1, 10))
     return min(doubled, _MAX_RETRY_DELAY, max(gap / 2, timedelta(seconds=10)))
 
 
 def drill_is_due(catalog: Catalog, schedule: CronSchedule, *, now: datetime) -> bool:
-    """Return whether a drill is due because none has run since the last scheduled time. Failed drills count as runs."""
+    """Return whether a drill is due. Failed drills count as runs."""
     due_from = schedule.start_of(schedule.last_at_or_before(now))
     drill_times = [drill.at for _, drill in catalog.drills if not is_in_future(drill.at, now=now)]
     return not drill_times or drill_times[0] < due_from <= now
@@ -132,7 +127,6 @@ def choose_for_reverification(snapshots: Iterable[Snapshot], *, fraction: float,
 
 
 def _verified_at(snapshot: Snapshot) -> datetime:
-    """Return the time of the newest conclusive verification at the `stored` level."""
     verification = snapshot.newest_results.get(VerificationLevel.STORED)
     if verification is None or verification.result is VerificationResult.INCONCLUSIVE:
         return _NEVER
@@ -140,6 +134,5 @@ def _verified_at(snapshot: Snapshot) -> datetime:
 
 
 def _was_reverified(snapshot: Snapshot, *, since: datetime) -> bool:
-    """Return whether the snapshot was verified after `since`, excluding the initial verification during its upload."""
     verification = snapshot.newest_results.get(VerificationLevel.STORED)
     return verification is not None and verification.at > since and verification.at > snapshot.finished_at

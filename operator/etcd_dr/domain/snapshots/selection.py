@@ -64,8 +64,6 @@ class ById:
 
 @dataclass(frozen=True, slots=True)
 class Latest:
-    """Selects the newest snapshot, or the newest verified snapshot if `verified` is set."""
-
     verified: bool = False
 
 
@@ -90,15 +88,12 @@ Selector = ById | Latest | AtTime | AtRevision
 
 @dataclass(frozen=True, slots=True)
 class SnapshotSelection:
-    """The selected snapshot, with a note for the user about any assumptions or deviations from the request."""
-
     snapshot: Snapshot
     is_exact: bool = True
     note: str = ""
 
 
 def parse_selector(text: str) -> Selector:
-    """Parse `latest`, `latest-verified`, a snapshot ID or an ID prefix. Raises UsageError for any other text."""
     text = text.strip().lower()
     if text in ("latest", "latest-verified"):
         return Latest(verified=text == "latest-verified")
@@ -123,10 +118,6 @@ def parse_selector(text: str) -> Selector:
 def selector_from_options(
     snapshot: str | None, *, at: str | None, revision: int | None, now: datetime
 ) -> Selector | None:
-    """Build a selector from command options, or return None if none is set.
-
-    A time can be combined with a revision to choose a history. Raises UsageError if `snapshot` is combined with either.
-    """
     if snapshot is not None and (at, revision) != (None, None):
         arguments = ["SNAPSHOT"]
         if at is not None:
@@ -145,10 +136,9 @@ def selector_from_options(
 
 
 def parse_time_selector(text: str, *, now: datetime | None = None) -> AtTime:
-    """Parse an ISO 8601 time or date, the time in a snapshot ID, or the output of `date`.
+    """Parse an ISO 8601 time, the time in a snapshot ID or the output of `date`, or raise UsageError.
 
-    If `now` is given, relative times such as `10m` and `10:42` are also accepted. The time zone defaults to UTC, and
-    the time of day to midnight. Raises UsageError if the format is not recognized.
+    Relative times such as `10m` require `now`. The time zone defaults to UTC.
     """
     text = text.strip()
     if now is not None and (relative := parse_relative_time(text, now=now)) is not None:
@@ -175,7 +165,7 @@ def parse_time_selector(text: str, *, now: datetime | None = None) -> AtTime:
 
 
 def _parse_date_output(text: str) -> AtTime | None:
-    """Parse the output of the `date` command, or return None if the text has another format.
+    """Parse the output of `date`, or return None.
 
     Unknown words are rejected because they may change the meaning, as in `2 days before 2026-08-20`. A Unix timestamp
     needs an `@` prefix to distinguish it from a revision.
@@ -232,8 +222,7 @@ def select(
 def trust_snapshots(catalog: Catalog, ids: Iterable[str]) -> Catalog:
     """Return a catalog that trusts the snapshots specified with `--trust-unsigned`.
 
-    Raises UsageError for a keyword such as `latest`, which could match a snapshot that the user has not inspected. Also
-    raises the errors of `select`.
+    Keywords such as `latest` are rejected, because they could match a snapshot that the user has not inspected.
     """
     trusted = set()
     for text in ids:
@@ -270,7 +259,6 @@ def _by_id(catalog: Catalog, text: str, *, uses_content: bool, has_options: bool
 
 
 def _no_match_error(catalog: Catalog, text: str) -> EtcdDrError:
-    """Return an error that explains why an ID prefix matches no usable snapshot."""
     for entry in catalog.unreadable:
         if entry.name.lower().startswith(text):
             return unreadable_error(catalog, entry)
@@ -328,7 +316,6 @@ def _untrusted_error(catalog: Catalog, snapshot: Snapshot, *, has_options: bool)
 
 
 def unreadable_error(catalog: Catalog, entry: UnreadableEntry) -> EtcdDrError:
-    """Return the error for a snapshot that exists but has an unreadable manifest."""
     kinds = {kind.code: kind for kind in (ManifestInvalid, ManifestVersionUnknown)}
     arguments = f"--cluster {catalog.cluster} {entry.name}"
     if entry.code == ManifestVersionUnknown.code:
@@ -381,7 +368,6 @@ def _latest(catalog: Catalog, *, verified: bool) -> SnapshotSelection:
 
 
 def describe_all_unsigned(catalog: Catalog) -> tuple[str, str]:
-    """Return the message and the hint for a catalog in which no snapshot has a trusted signature."""
     number = len(catalog.unsigned)
     message = (
         "the only snapshot has no trusted signature"
@@ -394,7 +380,6 @@ def describe_all_unsigned(catalog: Catalog) -> tuple[str, str]:
 
 
 def describe_skipped(catalog: Catalog, *, after: Snapshot, until: datetime | None = None) -> str:
-    """Describe newer snapshots that were skipped because they are hidden, missing, unsigned or from a reset cluster."""
     notes = []
     last = format_compact_time(until) if until is not None else ""
     hidden = [
@@ -530,7 +515,6 @@ def find_unique_history(
 
 
 def _closest_matches(catalog: Catalog, text: str) -> list[Snapshot]:
-    """Return the snapshots that share the longest prefix with `text`, or the newest snapshot if none is similar."""
 
     def prefix_length(snapshot: Snapshot) -> int:
         names = (_lowercase_id(snapshot), snapshot.id.token)

@@ -27,7 +27,6 @@ def evaluate_signatures(catalog: Catalog) -> tuple[BackupEvaluation, ...]:
 
 
 def _signing_enabled_at(catalog: Catalog) -> datetime | None:
-    """Return the time of the first snapshot that was signed when it was taken, or None if there is none."""
     signed = (
         snapshot.taken_at
         for snapshot in catalog.snapshots
@@ -37,7 +36,6 @@ def _signing_enabled_at(catalog: Catalog) -> datetime | None:
 
 
 def count_unsigned(catalog: Catalog) -> dict[str, int]:
-    """Count the snapshots without a trusted signature, by reason."""
     counts = {
         evaluation.code.removeprefix("signature."): len(evaluation.snapshot_ids)
         for evaluation in evaluate_signatures(catalog)

@@ -62,17 +62,14 @@ class SlotDecision(StoredRecord):
 
 
 def claim_name(number: int) -> str:
-    """Return the object name of a claim, relative to its slot. Numbers start at 1."""
     return f"{number:06d}.json"
 
 
 def claim_number(name: str) -> int | None:
-    """Return the number in a claim's object name, or None if the object is not a claim."""
     match = _CLAIM_NAME.fullmatch(name)
     return int(match[1]) if match else None
 
 
 def check_decision(decision: SlotDecision, *, subject: str, cluster: str, slot: datetime) -> None:
-    """Raise ManifestInvalid if the decision belongs to a different cluster or slot."""
     if (decision.cluster, decision.manifest.cluster, decision.slot) != (cluster, cluster, slot):
         raise invalid_record(subject, ValueError("the record's cluster or scheduled time does not match its path"))

@@ -87,14 +87,12 @@ class Snapshot:
     def with_records(
         self, *, manifest: Manifest | None = None, verifications: tuple[Verification, ...] | None = None
     ) -> Snapshot:
-        """Return a copy with a different manifest or different verification results."""
         records = SnapshotRecords(
             manifest=manifest or self.manifest, proofs=self.verifications if verifications is None else verifications
         )
         return replace(self, summary=SnapshotSummary.of(records.manifest, records.proofs), records=records)
 
     def without_verifications(self) -> Snapshot:
-        """Return a copy that has no verification results, without parsing the records."""
         return replace(self, summary=self.summary._replace(verifications=()))
 
     def __eq__(self, other: object) -> bool:
@@ -137,13 +135,11 @@ class Snapshot:
 
     @property
     def non_event_keys(self) -> int | None:
-        """The number of live keys excluding Kubernetes Events, or None if the Events were not counted."""
         events = self.summary.event_keys
         return None if events is None else self.summary.live_keys - events
 
     @property
     def restorable_since(self) -> datetime:
-        """When the snapshot became available. For an external backup, this is when the file was written."""
         external = self.summary.external_file
         return self.finished_at if external is None else min(external.modified_at, self.finished_at)
 
@@ -162,12 +158,10 @@ class Snapshot:
 
     @property
     def stored_bytes(self) -> int:
-        """The stored size of the data and the companion files, excluding the JSON records."""
         return self.summary.stored_size_bytes + (self.summary.companions_bytes or 0)
 
     @property
     def expects(self) -> Expectations | None:
-        """The most recent description of the environment that the snapshot depends on, or None if there is none."""
         newest = max(
             (verification for verification in self.verifications if verification.expects),
             key=lambda verification: verification.at,
@@ -189,11 +183,7 @@ class Snapshot:
 
     @cached_property
     def recipient_sets(self) -> tuple[frozenset[str], ...]:
-        """The distinct sets of age recipients of the data and the companion files.
-
-        Decryption needs one key from each set. The result is empty if nothing is encrypted or no recipients were
-        recorded.
-        """
+        """The distinct sets of age recipients of the data and companion files. Decryption needs a key from each set."""
         parts = dict.fromkeys((self.summary.recipients, self.summary.companions_recipients))
         return tuple(frozenset(recipients) for recipients in parts if recipients)
 
@@ -204,7 +194,6 @@ class Snapshot:
 
     @property
     def drill(self) -> Verification | None:
-        """The verification result of the newest drill, or None if the snapshot was never drilled."""
         if VerificationLevel.RESTORABLE not in self.newest_results:
             return None
         return self.newest_verifications[VerificationLevel.RESTORABLE]
@@ -219,12 +208,10 @@ class Snapshot:
 
     @property
     def is_damaged(self) -> bool:
-        """Whether the data is missing or has the wrong size, or the newest verification at any level failed."""
         return bool(self.damage)
 
     @cached_property
     def damage(self) -> str:
-        """A human-readable description of the damage, or an empty string if no damage is known."""
         if self.is_data_missing and (external := self.summary.external_file) is not None:
             return (
                 f"the file {external.name} no longer exists in {external.store}, or clusters[].watch does not point to "
@@ -248,7 +235,6 @@ class Snapshot:
 
     @cached_property
     def is_verified(self) -> bool:
-        """Whether the snapshot passed the `stored` and `intact` verifications and is not known to be damaged."""
         return self.was_verified and not self.is_damaged
 
     @property

@@ -63,7 +63,6 @@ class StreamCheck:
         return self._admit_announced(blob, remaining_bytes)
 
     def digest(self, block: bytes | bytearray | memoryview) -> None:
-        """Add data to the checksum. For the first block, also validate the database header."""
         if not self._digested:
             self._check_head(block)
         self._sha256.update(block)

@@ -32,8 +32,6 @@ from etcd_dr.domain.snapshots.verification import (
 
 
 class VerificationSummary(NamedTuple):
-    """A verification result without its details."""
-
     level: VerificationLevel
     result: VerificationResult
     at: AwareDatetime
@@ -69,7 +67,6 @@ class SnapshotSummary(NamedTuple):
     database_bytes: int
     stored_size_bytes: int
     companions_bytes: int | None
-    """The stored size of the companion files, or None if the snapshot has no companion files."""
     is_encrypted: bool
     recipients: tuple[str, ...]
     companions_recipients: tuple[str, ...]
@@ -123,7 +120,6 @@ class SnapshotSummary(NamedTuple):
 
     @property
     def is_imported(self) -> bool:
-        """Whether a user imported the file. An external backup that is only monitored does not count."""
         return self.source_kind == "import" and self.external_file is None
 
     @property

@@ -116,7 +116,6 @@ class DrillRecord(StoredRecord):
 
     @property
     def meets_objective(self) -> bool | None:
-        """Whether the measured recovery time meets the objective, or None if either is unknown."""
         if self.rto_seconds is None or self.objective_seconds is None:
             return None
         return self.rto_seconds <= self.objective_seconds
@@ -150,14 +149,11 @@ class Verification(StoredRecord):
         return self.result is VerificationResult.PASSED
 
     def matches(self, manifest: Manifest) -> bool:
-        """Return whether every digest in this result matches the manifest."""
         digests = ((self.plain_digest, manifest.plain_digest), (self.stored_digest, manifest.stored_digest))
         return all(digest is None or digest == expected for digest, expected in digests)
 
 
 class DatedResult(Protocol):
-    """The fields that a verification result has in common with its summaries."""
-
     @property
     def level(self) -> VerificationLevel: ...
     @property
@@ -183,7 +179,6 @@ def newest_by_level(verifications: Iterable[DatedResultT]) -> dict[VerificationL
 
 
 def passes_required_levels(newest: Mapping[VerificationLevel, DatedResult]) -> bool:
-    """Return whether the `stored` and `intact` levels passed and no level failed."""
     results = {level: verification.result for level, verification in newest.items()}
     needed = (VerificationLevel.STORED, VerificationLevel.INTACT)
     return VerificationResult.FAILED not in results.values() and all(
@@ -207,7 +202,6 @@ class VerificationName:
 
     @classmethod
     def parse(cls, text: str) -> VerificationName:
-        """Parse an untrusted object name. Raises ValueError unless it is in canonical form."""
         match = _NAME.fullmatch(text)
         if match is None:
             raise ValueError(f"invalid name for a verification result: {text[:80]!r}")
@@ -231,7 +225,6 @@ def drill_record(
     started_with: str,
     keys_compared: int,
 ) -> DrillRecord:
-    """Build a drill record from the phase durations. The RTO is set only if all recovery phases ran."""
     has_all = all(name in phases for name in RECOVERY_PHASES)
     return DrillRecord(
         phases={name: round(seconds, 3) for name, seconds in phases.items()},
@@ -252,7 +245,6 @@ def drill_disk_space_bytes(database_bytes: int) -> int:
 
 
 def combine_drill_checks(checks: Sequence[DrillCheck]) -> VerificationResult:
-    """Combine a drill's checks into one result. It is inconclusive if no check failed but one could not run."""
     if any(check.passed is False for check in checks):
         return VerificationResult.FAILED
     return (

@@ -87,10 +87,7 @@ class UpgradeProgress:
         rollback_snapshot: RollbackSnapshot | None = None,
         excluded_ids: Collection[int] = (),
     ) -> UpgradeProgress:
-        """Determine the progress of an upgrade from a health check, ignoring the members in `excluded_ids`.
-
-        If the upgrade is already complete, `rollback_snapshot` identifies the previous version.
-        """
+        """Determine the progress of an upgrade. If it is complete, `rollback_snapshot` identifies the old version."""
         members = tuple(sorted(_member_versions(health, excluded_ids), key=lambda member: member.label))
         running = sorted({member.server.major_minor for member in members if member.server is not None})
         if not running:
@@ -116,23 +113,18 @@ class UpgradeProgress:
         return tuple(member.label for member in self.members if member.server is None)
 
     def running(self, minor: MinorVersion | None) -> tuple[str, ...]:
-        """Return the labels of the members that run the given minor version."""
         return tuple(
             member.label for member in self.members if member.server is not None and member.server.major_minor == minor
         )
 
     def is_ready_for(self, member: MemberVersions, minor: MinorVersion) -> bool:
-        """Return whether the member can be downgraded to `minor`, or already has been.
-
-        A member is ready once its cluster version and its storage version are no newer than `minor`.
-        """
+        """Return whether the member can be downgraded to `minor`, or already has been."""
         if member.server is not None and member.server.major_minor <= minor:
             return True
         return member.cluster is not None and member.cluster <= minor and (member.storage or minor) <= minor
 
 
 def _member_versions(health: ClusterCheck, excluded_ids: Collection[int]) -> Iterator[MemberVersions]:
-    """Yield the versions of each listed member, or of each endpoint if the member list is unavailable."""
     rows = [(row.label, row.observation) for row in health.view.listed if row.member.id not in excluded_ids]
     for label, endpoint in rows or [
         (health.view.label_of(observation), observation) for observation in health.observation.endpoints
@@ -153,12 +145,8 @@ def find_reappeared_members(
 ) -> Mapping[str, tuple[Member, ...]]:
     """Find removed members that a new etcd release has reloaded from stale database records.
 
-    The result is keyed by the label of the member that lists them. An entry in a new release's member list is reported
-    if it does not respond and one of these conditions applies:
-
-    - It is in `removed_ids`, the stale records that were found in the databases on the nodes.
-    - Neither a member on the old release nor a recent rollback snapshot lists it.
-    - Neither of those sources is available, and another member's list does not contain it.
+    The result is keyed by the label of the member that lists them. `removed_ids` are the stale records found on the
+    nodes. A member that responds is never reported.
     """
     member_lists: dict[str, tuple[Member, ...]] = {}
     valid_ids: set[int] = set()
@@ -182,14 +170,11 @@ def find_reappeared_members(
 
 
 class UpgradeAdvice(NamedTuple):
-    """A summary of an upgrade's status, with the recommended next step."""
-
     summary: str
     next_step: str
 
 
 def advise(progress: UpgradeProgress, reappeared: Mapping[str, tuple[Member, ...]]) -> UpgradeAdvice:
-    """Return advice on the most urgent problem, or on the current upgrade stage if there is no problem."""
     if reappeared:
         return _advise_on_reappeared_members(progress, reappeared)
     if progress.stage is UpgradeStage.UNKNOWN or progress.unreachable:
@@ -333,11 +318,7 @@ class RollbackPathName(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class RollbackPath:
-    """A procedure for rolling back an upgrade.
-
-    `reason` explains why the path is or is not available. `steps` contains the instructions in order, and is empty if
-    the path is unavailable.
-    """
+    """A procedure for rolling back an upgrade. `steps` is empty if the path is unavailable."""
 
     name: RollbackPathName
     is_available: bool
@@ -349,11 +330,7 @@ class RollbackPath:
     def lossless(
         cls, name: RollbackPathName, blockers: Sequence[tuple[object, str]], reason: str, steps: Iterable[str]
     ) -> RollbackPath:
-        """Create a rollback path that loses no data.
-
-        `blockers` contains (condition, message) pairs. The first true condition makes the path unavailable, and its
-        message replaces `reason`.
-        """
+        """Create a path that loses no data. The first true condition in `blockers` makes it unavailable."""
         blocker = next((message for applies, message in blockers if applies), "")
         return cls(name, not blocker, "nothing", blocker or reason, () if blocker else tuple(steps))
 
@@ -376,7 +353,6 @@ class RollbackFacts:
 
     @property
     def members_to_roll_back(self) -> list[MemberVersions]:
-        """The members that are unreachable or run a version newer than the target."""
         return [
             member
             for member in self.progress.members
@@ -385,7 +361,6 @@ class RollbackFacts:
 
 
 def evaluate_rollback_paths(facts: RollbackFacts) -> tuple[RollbackPath, ...]:
-    """Return all rollback paths, including unavailable paths, in order of increasing data loss."""
     return (_old_binary_path(facts), _downgrade_path(facts), _snapshot_path(facts))
 
 
@@ -442,10 +417,7 @@ def _old_binary_path(facts: RollbackFacts) -> RollbackPath:
 
 
 def _binary_swap_steps(facts: RollbackFacts, members: Iterable[MemberVersions]) -> Iterator[str]:
-    """Yield the instructions for switching each member to the old binary.
-
-    Unreachable members come first, because restarting them does not affect clients.
-    """
+    """Yield the steps for each member. Unreachable members come first, because restarting them affects no clients."""
     rollback_snapshot = facts.rollback_snapshot
     is_cluster_reachable = facts.progress.cluster is not None
     release = (

@@ -36,13 +36,10 @@ T = TypeVar("T")
 SampleValue = bool | float | datetime | timedelta | None
 GaugeValue = SampleValue | StrEnum | Mapping[Any, SampleValue]
 Labeled = tuple[tuple[str, ...], T]
-"""A pair of label values and the object that they identify."""
 
 
 @dataclass(frozen=True, slots=True)
 class Scrape:
-    """The inputs from which the gauges of one scrape are computed."""
-
     states: Sequence[ClusterState]
     leadership: Leadership
     now: datetime
@@ -78,7 +75,6 @@ class GaugeTable(Generic[T]):
 
 
 def _per_store(select: Callable[[ClusterState, datetime], T | None]) -> Callable[[Scrape], Iterator[Labeled[T]]]:
-    """Return a function that yields the selected object of each cluster, labeled by cluster and store."""
 
     def subjects(scrape: Scrape) -> Iterator[Labeled[T]]:
         for state in scrape.states:
@@ -89,7 +85,6 @@ def _per_store(select: Callable[[ClusterState, datetime], T | None]) -> Callable
 
 
 def _per_cluster(select: Callable[[ClusterState], T | None]) -> Callable[[Scrape], Iterator[Labeled[T]]]:
-    """Return a function that yields the selected object of each cluster, labeled by cluster only."""
 
     def subjects(scrape: Scrape) -> Iterator[Labeled[T]]:
         for state in scrape.states:

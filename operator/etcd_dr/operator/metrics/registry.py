@@ -38,8 +38,7 @@ class Counters:
     def initialize(self, **labels: str) -> None:
         """Create the series that use exactly these labels, with the value 0.
 
-        If the values of a metric's last label are known, one series is created for each value. This is necessary
-        because Prometheus's `increase()` would miss the first failure if its series started at 1.
+        Prometheus's `increase()` would miss the first failure if its series started at 1.
         """
         for row in self._rows:
             names = row.labels.split()
@@ -66,8 +65,6 @@ class Counters:
 
 
 class OperatorMetrics(Counters, Collector):
-    """The operator's metrics registry, which contains the counters and collects the gauges on every scrape."""
-
     def __init__(self, board: StatusBoard, *, leadership: Leadership, clock: Clock) -> None:
         self._board = board
         self._leadership = leadership

@@ -72,8 +72,6 @@ _UNKNOWN_LEASE_TTL_SECONDS = 3600
 
 
 class ApplyChangesDependencies(Protocol):
-    """Dependencies for applying the change log to a local snapshot file."""
-
     @property
     def archive(self) -> Archive: ...
 
@@ -85,8 +83,6 @@ class ApplyChangesDependencies(Protocol):
 
 
 class RestorePointDependencies(ApplyChangesDependencies, Protocol):
-    """Dependencies for building the database of a restore point in scratch space."""
-
     @property
     def scratch(self) -> ScratchSpace: ...
 
@@ -129,7 +125,6 @@ class RestorePointFile:
 
 
 def estimate_database_bytes(restore_point: RestorePoint) -> int:
-    """Estimate the size of a restore point's database."""
     return restore_point.snapshot.summary.database_bytes + _COMPRESSION_RATIO * sum(
         segment.size_bytes for segment in restore_point.segments
     )
@@ -149,8 +144,8 @@ def fetch_restore_point(
 ) -> RestorePointFile:
     """Write the database of a restore point to `destination` (mode 0600), ready for `etcdutl snapshot restore`.
 
-    The result is checked against the hashes of the `known` snapshots whose revisions it contains. Errors from
-    `fetch_snapshot` and `ChangesBehind` propagate, and leave no partial file.
+    The result is checked against the hashes of the `known` snapshots whose revisions it contains. A failure leaves no
+    partial file.
     """
     manifest = restore_point.snapshot.manifest
     context = archive.context
@@ -242,10 +237,6 @@ def _apply_changes(
     history: HistoryRetention,
     on_written: Callable[[], object] = lambda: None,
 ) -> RestorePointFile:
-    """Apply the changes, verify the result and append the checksum.
-
-    `on_written` is called when everything except the checksum has been written.
-    """
     changes = pending.changes
     records = pending.records
     stop = context.raise_if_cancelled
@@ -281,7 +272,6 @@ def _extend(
     laid_out: Callable[[], object],
     stop: Callable[[], object],
 ) -> None:
-    """Append the new records to the database, and update its lease and compaction metadata."""
     records = pending.records
     with open_source(plain) as source:
         old = OldRecords(source, records.hasher, stop=stop)
@@ -319,7 +309,6 @@ def _lease_bucket(old: OldRecords, new: RecordRows, granted: Mapping[int, int]) 
 def _verify_database(
     plain: Path, restore_point: RestorePoint, revision: int, known: Sequence[Snapshot], stop: Callable[[], object]
 ) -> None:
-    """Raise SnapshotDamaged unless the database is intact and matches the known snapshots of the same history."""
     known_up_to = revision_of(restore_point.snapshot)  # these records were checked when the snapshot was verified
     # Use one worker, because another thread is computing the checksum.
     examination = boltdb.examine(
@@ -398,10 +387,7 @@ def open_restore_point(
     known: Sequence[Snapshot] = (),
     history: HistoryRetention = DEFAULT_HISTORY,
 ) -> Iterator[RestorePointFile]:
-    """Yield a temporary, unencrypted database for a restore point.
-
-    See `fetch_restore_point` for the arguments and errors.
-    """
+    """Yield a temporary, unencrypted database for a restore point (see `fetch_restore_point`)."""
     snapshot = restore_point.snapshot
     manifest = restore_point.snapshot.manifest
     with dependencies.scratch.create(expected_bytes=estimate_database_bytes(restore_point)) as plain:

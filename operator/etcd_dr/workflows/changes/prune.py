@@ -37,13 +37,9 @@ def uncertain_snapshot_names(catalog: Catalog) -> Collection[str]:
 def prune_changes(archive: Archive, planned: Sequence[SegmentRemoval], listed: Sequence[Segment]) -> PrunedChanges:
     """Delete the `planned` segments, and any other `listed` segments that a merged segment makes redundant.
 
-    Call this after retention has deleted snapshots. `domain/changes/retention.py` computes the plan from one listing,
-    and measures age by snapshot times instead of the local clock.
-
-    Segments are deleted oldest first. If a segment is locked, the newer segments of its recording are also locked and
-    are left for the next run. Any other rejected deletion stops the pruning and is reported in the result.
-
-    Raises StoreError if the store cannot be reached or read, and Cancelled on cancellation.
+    Call this after retention has deleted snapshots. Segments are deleted oldest first. If one is locked, the newer
+    segments of its recording are also locked and are left for the next run. Any other rejected deletion stops the
+    pruning and is reported in the result. Raises StoreError if the store cannot be read.
     """
     planned_segments = {segment for removal in planned for segment in removal.segments}
     removed = []

@@ -55,7 +55,6 @@ _UNREADABLE = CachedSignatureCheck(0, datetime.min.replace(tzinfo=UTC), is_signe
 
 
 def read_change_log(archive: Archive) -> ChangeLog:
-    """Return the revision and time ranges that the change log covers. Raises StoreError if the listing fails."""
     return ChangeLog.of(list_changes(archive))
 
 
@@ -82,10 +81,7 @@ def read_resumable_log(archive: Archive) -> ChangeLog:
 
 
 def list_changes(archive: Archive, base_snapshot_id: SnapshotId | None = None) -> list[Segment]:
-    """Return all trusted segments, including redundant ones, optionally limited to one recording.
-
-    Raises StoreError if the listing fails or is too large.
-    """
+    """Return all trusted segments, including redundant ones. Raises StoreError."""
     store = archive.store
     layout = archive.layout
     folder = layout.changes if base_snapshot_id is None else layout.recording(base_snapshot_id)
@@ -137,7 +133,6 @@ class _ListingVerifier:
         self._read_errors: list[StoreError] = []
 
     def trusted_segments(self) -> list[Segment]:
-        """Return the trusted segments in listing order. Raises StoreError if the store cannot be read."""
         sample_size = _SAMPLE_SIZE
         while unverified := self._unverified_segments():
             stride = (len(unverified) + sample_size - 1) // sample_size
@@ -153,7 +148,6 @@ class _ListingVerifier:
         return [segment for _, segment in self._listed if segment in self._remaining]
 
     def _unverified_segments(self) -> list[Segment]:
-        """Return the non-redundant segments that still need a signature check, newest first."""
         redundant = {covered for covered, _ in redundant_segments(self._remaining)}
         unverified = []
         for segment in self._remaining - redundant - self._accepted:
@@ -265,10 +259,7 @@ def read_stored_segment(archive: Archive, segment: Segment) -> tuple[SegmentReco
 
 
 def read_segment_header(archive: Archive, segment: Segment) -> tuple[SegmentRecord, PreviousSegment]:
-    """Download and verify only a segment's header. Return it with the `previous` link for the next segment.
-
-    Raises the same errors as `read_stored_segment`.
-    """
+    """Download and verify only a segment's header. Return it with the `previous` link for the next segment."""
     key = segment.key(archive.layout)
     with _store_errors_as_damage(archive.store.url(key), passthrough=(ObjectMissing, StoreUnreachable)):
         head = read_object_start(archive.store, key, max_bytes=MAX_HEADER_BYTES + 1)
@@ -291,7 +282,6 @@ def _store_errors_as_damage(url: str, *, passthrough: tuple[type[StoreError], ..
 
 
 def _verify_header(archive: Archive, segment: Segment, head: bytes) -> SegmentRecord:
-    """Parse a segment header, and check that it has a trusted signature and matches the object name."""
     line, newline, _ = head.partition(b"\n")
     read = LoadedRecord(archive, SegmentRecord, segment.key(archive.layout), line)
     url = archive.store.url(read.key)

@@ -46,7 +46,6 @@ class ResumePoint:
 
 
 def find_resume_point(archive: Archive, log: ChangeLog) -> ResumePoint | None:
-    """Return the end of the newest recording, or None if the log is empty. See `read_segment_header` for the errors."""
     span = log.newest
     if span is None:
         return None
@@ -95,13 +94,11 @@ class ChangeRecorder:
 
     @property
     def end(self) -> RecordedEnd:
-        """The last received revision, with the details that identify the cluster's history."""
         with self._lock:
             return self._current_end()
 
     @property
     def etcd_version(self) -> str | None:
-        """The etcd version of the most recently watched member, if known."""
         return (self._position.etcd_version or None) if self._position is not None else None
 
     @property
@@ -116,7 +113,6 @@ class ChangeRecorder:
 
     @property
     def has_changes(self) -> bool:
-        """Whether any received changes or finished batches are waiting to be flushed."""
         return self._writer.changes > 0 or bool(self._finished_batches)
 
     @property
@@ -125,13 +121,11 @@ class ChangeRecorder:
         return self._finished_batches[0] if self._finished_batches else None
 
     def drop_batch(self) -> None:
-        """Remove the oldest finished batch after the caller has saved it."""
         with self._lock:
             self._finished_batches.popleft()
 
     @property
     def is_full(self) -> bool:
-        """Whether the finished batches have reached the memory limit."""
         with self._lock:
             return sum(len(batch.payload) for batch in self._finished_batches) >= MAX_BUFFERED_BYTES
 
@@ -201,12 +195,10 @@ class ChangeRecorder:
                 self._is_overlapping = False
 
     def next_lease(self) -> int | None:
-        """Remove and return the ID of a lease whose TTL is unknown, or return None if there is no such lease."""
         with self._lock:
             return self._unknown_leases.pop() if self._unknown_leases else None
 
     def requeue_lease(self, lease_id: int) -> None:
-        """Queue a lease again after its TTL query failed."""
         with self._lock:
             self._unknown_leases.add(lease_id)
 
@@ -340,24 +332,19 @@ class FeedReader:
     wake: Event
 
     def read(self, feed: ChangeFeed) -> None:
-        """Read the feed until `should_continue` returns False. Errors from the feed propagate."""
         with self._receive_in_background(feed) as receiver_stopped:
             self._poll(feed, receiver_stopped)
         self.recorder.finish_batch()
         self.flush()
 
     def flush(self) -> None:
-        """Pass all finished batches to `on_batch`."""
         while (batch := self.recorder.next_batch) is not None:
             self.on_batch(batch)
             self.recorder.drop_batch()
 
     @contextmanager
     def _receive_in_background(self, feed: ChangeFeed) -> Iterator[Event]:
-        """Receive changes in a background thread, and yield an event that is set when the thread stops.
-
-        An error in the thread is re-raised when the context exits.
-        """
+        """Yield an event that is set when the receiving thread stops. The thread's error is re-raised on exit."""
         receiver_stopped = Event()
         errors = list[Exception]()
 

@@ -1,11 +1,8 @@
 """Read the changes between a snapshot and a restore point, in revision order.
 
-Segments are downloaded concurrently and verified before use. A segment is unusable if it is missing, damaged, unsigned,
-from another cluster or a renamed copy. In that case, the reader falls back to other segments with the same revisions,
-such as a merged segment or a segment from another replica.
-
-Revisions are consecutive, so a missing change always raises an error instead of producing a partial result. The error
-identifies the segment and the last readable revision.
+If a segment is missing, damaged, unsigned, from another cluster or a renamed copy, the reader falls back to other
+segments with the same revisions. Revisions are consecutive, so a missing change always raises an error instead of
+producing a partial result.
 """
 
 from __future__ import annotations
@@ -39,10 +36,7 @@ _ResultT = TypeVar("_ResultT")
 def read_ahead(
     segments: Iterable[Segment], read: Callable[[Segment], _ResultT], *, max_bytes: int
 ) -> Generator[tuple[Segment, Future[_ResultT]]]:
-    """Yield each segment in order with a future for the result of `read`, while prefetching the next segments.
-
-    At most `max_bytes` are prefetched, unless a single segment is larger.
-    """
+    """Yield the segments in order, prefetching at most `max_bytes` unless a single segment is larger."""
     in_flight: deque[tuple[Segment, Future[_ResultT]]] = deque()
     remaining = deque(segments)
     with ThreadPoolExecutor(_PREFETCH_SEGMENTS, thread_name_prefix="changes") as pool:
@@ -62,10 +56,9 @@ def read_ahead(
 def read_replacements(
     unusable: Segment, archive: Archive, read: Callable[[Segment], _ResultT], *, after: int
 ) -> Iterator[tuple[Segment, _ResultT]]:
-    """Yield other segments that cover an unusable segment's revisions, each with the result of `read`.
+    """Yield other segments that cover the revisions after `after`, up to the first gap.
 
-    Iteration starts after revision `after` and stops at the first gap. The store is listed again, because the unusable
-    segment may have been merged into a new segment since the last listing.
+    The store is listed again, because the unusable segment may have been merged since the last listing.
     """
     others = [other for other in list_changes(archive, unusable.recording_id) if other != unusable]
     while after < unusable.name.last:
@@ -113,7 +106,6 @@ class ChangeReplay:
             yield from part
 
     def parts(self) -> Iterator[ChangeBatch]:
-        """Yield the changes one segment at a time."""
         for segment, download in read_ahead(self._restore_point.segments, self._download, max_bytes=_PREFETCH_BYTES):
             self._archive.context.raise_if_cancelled()
             if self._is_done or self._is_stopped:
@@ -169,7 +161,6 @@ class ChangeReplay:
         return record, changes
 
     def _advance(self, record: SegmentRecord, changes: ChangeBatch) -> ChangeBatch:
-        """Return a segment's unread changes up to the restore point, and advance the current position past them."""
         target_revision = self._restore_point.revision
         at = self._restore_point.at
         first = changes.count_up_to(self.revision)

@@ -51,11 +51,7 @@ a guessed password if the password were the only change in the segment.
 
 @dataclass(frozen=True, slots=True)
 class RecordedBatch:
-    """A batch of complete revisions, with details of the member that sent them.
-
-    `first` and `last` are revision numbers, and `since` and `until` are timezone-aware. See `SegmentRecord` for the
-    other metadata fields.
-    """
+    """A batch of complete revisions. `since` and `until` are timezone-aware. See `SegmentRecord` for the fields."""
 
     first: int
     last: int
@@ -79,13 +75,11 @@ def store_segment(
     encoder: Encoder,
     previous: PreviousSegment | None,
 ) -> tuple[Segment, PreviousSegment]:
-    """Upload a batch as one segment. Return the segment and the link to pass as `previous` for the next segment.
+    """Upload a batch as one segment, and return it with the `previous` link for the next segment.
 
-    The object may already exist because a response was lost or another replica was faster. It is kept, unless this
-    process signs its segments and the object is not signed with a known key. In that case, a third party has guessed
-    the object name, so the object is overwritten.
-
-    Raises StoreError if the upload fails. Signing and encryption errors propagate.
+    The object may already exist because a response was lost or another replica was faster. It is overwritten only if
+    this process signs its segments and the object is not signed with a known key, which means that a third party
+    guessed its name.
     """
     name = SegmentName(batch.first, batch.last, batch.since, batch.until)
     payload = encode_field(_SALT_FIELD, secrets.token_bytes(16)) + batch.payload if batch.changes else batch.payload
@@ -156,8 +150,6 @@ MIN_SEGMENTS_TO_MERGE = 4
 
 @dataclass(slots=True)
 class _BufferedBatch:
-    """A batch's metadata and the location of its payload in the group's temporary file."""
-
     metadata: RecordedBatch
     offset: int
     size_bytes: int
@@ -192,12 +184,11 @@ class StoredChanges:
 class RecordingWriter:
     """Buffers one continuous recording on disk and uploads it as segments.
 
-    Batches are grouped in temporary files, up to `MAX_MERGED_DURATION` or `MAX_MERGED_BYTES` per group. All pending
-    batches of a group are uploaded together. When the group is complete, its segments are replaced with one merged
-    segment, which links to the predecessor of the first replaced segment.
+    When a group of batches is complete, its segments are replaced with one merged segment, which links to the
+    predecessor of the first replaced segment.
 
-    Nothing is uploaded while `base_snapshot_id` is None. If a temporary file cannot be read back, `is_lost` is set and
-    uploads stop. The changes can then be read from etcd again.
+    Nothing is uploaded while `base_snapshot_id` is None. If a temporary file cannot be read back, `is_lost` is set,
+    uploads stop, and the changes can be read from etcd again.
 
     One thread calls `add`, and another thread calls `store_next`.
     """
@@ -216,7 +207,6 @@ class RecordingWriter:
 
     @property
     def pending_bytes(self) -> int:
-        """The total size of the batches that have not been uploaded yet."""
         with self._lock:
             return sum(
                 buffered.size_bytes for group in self._groups for buffered in group.batches[group.stored_count :]
@@ -230,7 +220,6 @@ class RecordingWriter:
 
     @property
     def is_done(self) -> bool:
-        """Whether the recording has finished and has nothing left to upload."""
         with self._lock:
             return self.is_finished and (self.is_lost or not self._groups)
 
@@ -249,13 +238,11 @@ class RecordingWriter:
             self.last_revision = batch.last
 
     def set_base(self, base_snapshot_id: SnapshotId, *, previous: PreviousSegment | None) -> None:
-        """Set the snapshot that the recording starts from, if it was unknown when the writer was created."""
         with self._lock:
             self._previous = previous
             self.base_snapshot_id = base_snapshot_id
 
     def finish(self) -> None:
-        """Mark the recording as finished. No more batches will be added."""
         with self._lock:
             self.is_finished = True
             if self._groups:

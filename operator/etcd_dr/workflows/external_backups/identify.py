@@ -33,7 +33,6 @@ _ZIP_ENTRY_HEADER = struct.Struct("<8xH16xHH")  # method, name length, extra len
 
 
 def read_head(chunks: Iterator[bytes]) -> bytes:
-    """Consume and return at least `HEAD_BYTES` bytes, unless the input ends earlier."""
     head = bytearray()
     while len(head) < HEAD_BYTES and (chunk := next(chunks, None)) is not None:
         head += chunk
@@ -55,7 +54,6 @@ def identify_head(head: bytes, *, dependencies: UnwrapDependencies) -> BackupCon
 
 
 def identify_file(path: Path, *, dependencies: UnwrapDependencies) -> BackupContent:
-    """Identify the content type of a local file. Raises LocalStorageFull, ToolMissing, ToolFailed or Cancelled."""
     with path.open("rb") as file:
         return _identify(_read(file), dependencies, depth=0)
 
@@ -111,7 +109,6 @@ def _identify_layer(
 
 
 def _identify_archive(members: Iterator[tuple[str, BackupContent]]) -> BackupContent:
-    """Determine an archive's content type from the names and content types of its members."""
     content: BackupContent | None = None
     try:
         for name, member_content in members:

@@ -1,23 +1,12 @@
-"""Imports a backup file from another tool as a regular snapshot, with a manifest and verification results.
+"""Imports a backup file from another tool as a regular snapshot, unless the store has an undamaged copy.
 
-1. Unwrap the file and check that it is an etcd database.
-2. Hash the database. If the store already has an undamaged copy, stop.
-3. Check the database, and reject it if it is damaged.
-4. Upload it like a new snapshot, and compare the uploaded bytes with the hash from step 2. A running member writes to
-   its file continuously, and unchecked data must not become a snapshot.
-5. Write the `stored` and `intact` verifications and the manifest.
-
-External backups that stay in their original location use a subclass of `FileImport` that skips step 4.
-
-- A database from a data directory has no trailing checksum. One is appended, so that `etcdutl snapshot restore` works
-  without --skip-hash-check. The label `import.trailer` records this.
+- The database is hashed and checked first, and the uploaded bytes must match that hash. A running member writes to its
+  file continuously, and unchecked data must not become a snapshot.
+- A missing trailing checksum is appended, so that `etcdutl snapshot restore` works without --skip-hash-check.
 - A database does not contain its cluster ID. The caller chooses the cluster, the store's marker is not changed, and
   unknown members cause a warning.
-- `imported_time` determines when the snapshot was taken, and fails instead of guessing. The label `import.taken_at`
-  records the source of the time.
-- A file's name and date may come from a later copy, so the newest Kubernetes Lease or Event is also considered. Leases
-  are renewed every few seconds, which dates the snapshot to within a minute. Only the newest records are read, which
-  takes milliseconds.
+- The snapshot's time is never guessed. A file's name and date may come from a later copy, so the newest Kubernetes
+  Lease or Event is also considered. Leases are renewed every few seconds, which dates the snapshot to within a minute.
 """
 
 from __future__ import annotations
@@ -103,8 +92,6 @@ _TEXT_TIME = re.compile(rb'"(?:renewTime|lastTimestamp|eventTime)": ?"(\d{4}-\d\
 
 
 class ImportDependencies(UnwrapDependencies, Protocol):
-    """Dependencies for importing a backup file into the store."""
-
     @property
     def archive(self) -> Archive: ...
 
@@ -147,11 +134,9 @@ class ImportOutcome:
 def import_file(
     path: Path, request: ImportRequest, catalog: Catalog, *, dependencies: ImportDependencies
 ) -> ImportOutcome:
-    """Import a local file into the cluster that `catalog` describes.
+    """Import a local file. A failed import leaves no visible snapshot.
 
-    Raises UsageError if the requested time is in the future, TimeUnknown if the time cannot be determined, and
-    SnapshotDamaged if the database is damaged or changes during the import. Errors from the store and `unwrap_file`
-    propagate. A failed import leaves no visible snapshot.
+    Raises TimeUnknown if the file cannot be dated, and SnapshotDamaged if it is damaged or changes during the import.
     """
     check_taken_at(request.taken_at, now=dependencies.context.clock.now())
     with unwrap_file(path, name=str(path), dependencies=dependencies, limit_bytes=request.limit_bytes) as plain:
@@ -163,7 +148,6 @@ def import_file(
 def import_object(
     key: str, request: ImportRequest, catalog: Catalog, *, dependencies: ImportDependencies
 ) -> ImportOutcome:
-    """Import an object from the snapshot store by key. Raises ObjectMissing or any error of `import_file`."""
     check_taken_at(request.taken_at, now=dependencies.context.clock.now())
     stored = dependencies.archive.store.head(key)
     with (
@@ -251,7 +235,6 @@ class FileImport:
         return self._outcome(snapshot, event=self.event)
 
     def find_duplicate(self) -> Snapshot | None:
-        """Return an undamaged stored snapshot with identical content, or None if there is none."""
         matches = (
             snapshot
             for snapshot in reversed(self.catalog.snapshots)
@@ -260,7 +243,6 @@ class FileImport:
         return next((snapshot for snapshot in matches if not snapshot.is_damaged), None)
 
     def make_token(self) -> str:
-        """Return the unique suffix of the snapshot ID."""
         return self.dependencies.context.tokens.token()
 
     def compare_live(self, _status: DatabaseStatus) -> Iterable[Verification]:
@@ -322,7 +304,6 @@ class FileImport:
 
     @property
     def stages(self) -> tuple[StageFacts, ...]:
-        """The compression and encryption stages applied to the stored data."""
         return self.dependencies.encoder.stages
 
     def _time(self, status: DatabaseStatus) -> ImportedTime:
@@ -335,7 +316,6 @@ class FileImport:
         return self.resolve_time(clues, now=now)
 
     def resolve_time(self, clues: ImportTimeEvidence, *, now: datetime) -> ImportedTime:
-        """Return the time at which the snapshot was taken. Raises TimeUnknown if it cannot be determined reliably."""
         try:
             return determine_imported_time(clues, self.catalog, now=now)
         except TimeUnknown as error:
@@ -377,7 +357,6 @@ class FileImport:
             )
 
     def store(self, snapshot_id: SnapshotId) -> StoredCopy:
-        """Upload the database and check the stored copy."""
         archive = self.dependencies.archive
         key = archive.layout.data(snapshot_id)
         upload = SnapshotUploader(archive, key, encoder=self.dependencies.encoder)
@@ -456,10 +435,7 @@ class FileImport:
         )
 
     def _server_token_labels(self) -> dict[str, str]:
-        """Return a label with the names of the k3s bootstrap keys in the database.
-
-        k3s stores its certificates under a key whose name is derived from the server token that decrypts them.
-        """
+        """k3s stores its certificates under a key whose name is derived from the server token that decrypts them."""
         records = boltdb.records_with(self.plain.path, (_BOOTSTRAP,), stop=self.dependencies.context.raise_if_cancelled)
         names = [key.removeprefix(_BOOTSTRAP) for key, _ in records if key.startswith(_BOOTSTRAP)]
         token_hashes = [name.decode() for name in names if re.fullmatch(rb"[0-9a-f]{12}", name)]
@@ -467,9 +443,9 @@ class FileImport:
 
 
 def newest_time_in(path: Path, *, now: datetime) -> datetime | None:
-    """Return the time of the newest Lease or Event in an intact database, or None if there is none.
+    """Return the time of the newest Lease or Event in an intact database.
 
-    Times in the future come from a wrong clock, and are ignored. Raises FileUnreadable if the file cannot be read.
+    Future times come from a wrong clock and are ignored.
     """
     records = islice(boltdb.newest_records(path), _MAX_RECORDS)
     timestamps = (
@@ -479,7 +455,6 @@ def newest_time_in(path: Path, *, now: datetime) -> datetime | None:
 
 
 def _times(record: bytes) -> Iterator[datetime]:
-    """Yield the timestamps in a Lease, an Event or a leader election object."""
     if _KINDS.search(record, 0, 512) is None:
         return
     try:

@@ -1,17 +1,10 @@
 """Scans another tool's backups, verifies each new file once, and records the results in etcd-dr's store.
 
-1. List both stores, and identify new files from the listings alone (domain/external_backups/ledger.py).
-2. Replace the records of backups that the other tool has expired with deletion records.
-3. Download, unwrap and check each new file, newest first. A valid file becomes a snapshot whose manifest points to the
-   original location and describes its encoding. An invalid file is recorded in `watched.json` with the reason. A file
-   that is not a backup is recorded there as skipped (domain/external_backups/classification.py).
-4. If live members still have the backup's revision, compare it with them.
+A valid file becomes a snapshot whose manifest points to the original location. Other files are recorded in
+`watched.json` with the reason. The other tool's store is never modified.
 
-The other tool's store is never modified, and `WatchedFiles` has no write methods.
-
-A file that changes during the download is left for a later scan. If a file is unreadable for an external reason, such
-as permissions, an archive tier or a full disk, the reason is recorded and the file is retried after all others. Only a
-failure of an entire store stops the scan.
+A file that changes during the download is left for a later scan. A file that is unreadable for an external reason, such
+as permissions, is retried after all others. Only a failure of an entire store stops the scan.
 """
 
 from __future__ import annotations
@@ -91,8 +84,6 @@ _OMITTED = "hidden files and symbolic links"
 
 
 class ExternalBackupDependencies(ImportDependencies, Protocol):
-    """Dependencies for verifying and recording external backups."""
-
     @property
     def etcd(self) -> EtcdConnector | None: ...
 
@@ -139,8 +130,7 @@ def scan_backups(
 ) -> BackupScanOutcome:
     """Scan the external backups once.
 
-    `on_file` is called before each file is read, with the file, its position and the total count. Raises StoreError if
-    either store is unreachable or denies access.
+    Before each read, `on_file` receives the file, its position and the total count.
     """
     return _BackupScan(request, files, dependencies, on_file).run()
 
@@ -148,10 +138,7 @@ def scan_backups(
 def scan_until_verified(
     request: BackupScanRequest, files: ExternalBackupFiles, *, dependencies: ExternalBackupDependencies
 ) -> None:
-    """Read new backups, newest first, until no unread file is newer than a verified backup.
-
-    A recovery does not need to wait for the older files. Errors from `scan_backups` propagate.
-    """
+    """Scan until no unread file is newer than a verified backup. A recovery need not wait for older files."""
     one_by_one = replace(request, batch_size=1)
     while True:
         outcome = scan_backups(one_by_one, files, dependencies=dependencies)
@@ -231,7 +218,6 @@ class _BackupScan:
         return BackupScanOutcome(catalog, ledger, pending, read=self.attempts, has_backlog=has_backlog)
 
     def _read_batch(self, pending: BackupScanPlan, catalog: Catalog) -> BackupScanPlan:
-        """Read files until `batch_size` backups have been read, and return the remaining files."""
         classifier = BackupClassifier(_good_names(catalog))
         backups_left = self.request.batch_size
         while pending.to_read and backups_left:
@@ -325,7 +311,6 @@ class _BackupScan:
         self.dependencies.context.events.emit(event, cluster=self.dependencies.archive.cluster, file=file.name)
 
     def _was_changed(self, file: ListedBackupFile) -> bool:
-        """Return whether the file has changed since the listing. Raises StoreUnreachable if the store is down."""
         try:
             return not self.files.is_unchanged(file)
         except StoreUnreachable:
@@ -391,11 +376,7 @@ class _BackupScan:
             yield scratch.path, Digest.of_sha256(sha256.digest())
 
     def _compare(self, file: PlainFile, status: DatabaseStatus) -> Verification | None:
-        """Verify the database against the live members.
-
-        Returns None if no member is available, if the backup is from another cluster, or if a first hash request shows
-        that its revision has been compacted.
-        """
+        """Verify against the live members. Return None if no member of the backup's cluster can hash its revision."""
         dependencies = self.dependencies
         if dependencies.etcd is None or not dependencies.limits.hash_live_members:
             return None
@@ -435,10 +416,7 @@ class _BackupScan:
         return ServerToken.check(tuple(names.split(",")), self.request.server_token) if names else None
 
     def _delete_records(self, removed: Iterable[Snapshot]) -> None:
-        """Replace the records of backups that the other tool has removed with deletion records.
-
-        An object lock or a missing permission can prevent the deletion, but the remaining records are harmless.
-        """
+        """An object lock or a missing permission can prevent the deletion, but the remaining records are harmless."""
         dependencies = self.dependencies
         cluster = self.dependencies.archive.cluster
         for snapshot in removed:
@@ -476,10 +454,6 @@ class _DownloadedBackup:
 def _record_file(
     path: Path, backup: _DownloadedBackup, request: ImportRequest, catalog: Catalog, *, dependencies: ImportDependencies
 ) -> None:
-    """Record an external backup as a snapshot, using the local copy at `path`.
-
-    Raises ObjectExists if another process recorded it first, or any error of `import_file`.
-    """
     name = backup.file.name
     with unwrap_file(
         path, name=backup.files.url_of(backup.file), dependencies=dependencies, limit_bytes=request.limit_bytes

@@ -1,14 +1,7 @@
-"""Presents the backups of another tool as snapshots in the etcd-dr store.
+"""Presents the backups of another tool as snapshots, so that other workflows need no special handling.
 
 `ExternalBackupFiles` is the only access to the other tool's store, and is read-only. It does not even probe the store's
-guarantees, because that requires a write.
-
-`ExternalBackupStore` serves each snapshot's `data` object from the external file and everything else from the etcd-dr
-store. The catalog, verification, drills and recovery therefore need no special handling. Files are matched to snapshots
-by ID (`domain/external_backups/ledger.py`), which takes one listing. Deleting a snapshot deletes only its records and leaves the
-external file.
-
-Additional state is stored in `watched.json`, which every scan rewrites (`workflows/external_backups/scan.py`).
+guarantees, because that requires a write. Deleting a snapshot deletes only its records and leaves the external file.
 """
 
 from __future__ import annotations
@@ -54,7 +47,6 @@ class ExternalBackupFiles:
         return self._store.url(self._folder)
 
     def refresh(self) -> None:
-        """List all files and cache the listing. Raises StoreError."""
         omitted: list[str] = []
         files = map(self._to_backup_file, self._store.list(self._folder, on_omitted=omitted.append))
         self._by_token = {file.token: file for file in files}  # The assignment is atomic, so no lock is needed.
@@ -62,7 +54,6 @@ class ExternalBackupFiles:
 
     @property
     def listed(self) -> tuple[ListedBackupFile, ...]:
-        """The files from the most recent listing."""
         return tuple((self._by_token or {}).values())
 
     def by_token(self, token: str) -> ListedBackupFile | None:
@@ -72,11 +63,9 @@ class ExternalBackupFiles:
         return self.cached_by_token(token)
 
     def cached_by_token(self, token: str) -> ListedBackupFile | None:
-        """Return the file with this token from the cached listing, without accessing the store."""
         return (self._by_token or {}).get(token)
 
     def is_unchanged(self, file: ListedBackupFile) -> bool:
-        """Return whether the file still has its listed size and modification time. Raises StoreError."""
         try:
             return self._to_backup_file(self._store.head(self._folder + file.name)) == file
         except ObjectMissing:
@@ -196,7 +185,6 @@ class ExternalBackupStore:
         return (self._layout.snapshots + name, slash, rest) if slash else ("", "", "")
 
     def _external_file(self, key: str, *, may_list: bool = True) -> ListedBackupFile | None:
-        """Return the external file for a snapshot's `data` key, or None if there is no such file."""
         folder, _, name = self._split(key)
         if name != DATA_NAME:
             return None
@@ -207,10 +195,7 @@ class ExternalBackupStore:
         return self.files.by_token(token) if may_list else self.files.cached_by_token(token)
 
     def _external_entry(self, key: str) -> StoreEntry | None:
-        """Return a store entry for the external file behind a `data` key, if any.
-
-        The file's object lock is omitted, because it must not prevent the deletion of the snapshot's records.
-        """
+        """Omit the file's object lock, because it must not prevent the deletion of the snapshot's records."""
         file = self._external_file(key)
         return None if file is None else StoreEntry(key, file.size_bytes, file.modified_at)
 

@@ -1,12 +1,9 @@
-"""Extracts the etcd database from a compressed, encrypted or archived backup file.
+"""Extracts the etcd database from a compressed, encrypted or archived backup file, which is never modified.
 
-- Each layer is identified by its content. The file name only helps to explain why a file is unusable.
-- Each layer is decoded to a scratch file (mode 0600), and the previous scratch file is then removed. A size limit
-  protects against decompression bombs.
-- A zip or tar archive must contain a single file (k3s and RKE2) or exactly one database among other files, such as
-  RKE's cluster state, a checksum or /etc/kubernetes.
+- Each layer is identified by its content and decoded to a scratch file (mode 0600). A size limit protects against
+  decompression bombs.
+- An archive must contain a single file (k3s and RKE2) or exactly one database among other files.
 - Archives and gzip record a modification time, which is more reliable than the date of a copied file.
-- The original file is never modified.
 """
 
 from __future__ import annotations
@@ -48,7 +45,6 @@ from etcd_dr.ports.files import ScratchFile, ScratchSpace
 
 MAX_LAYERS = 4
 _MAX_ARCHIVE_FILES = 1000
-"""Archives with more files than this are not searched for a database."""
 MAX_PLAIN_BYTES = 64 << 30
 """The size limit for decoded data. It is far above 8 GiB, the largest quota that etcd recommends."""
 
@@ -56,8 +52,6 @@ _CHUNK_BYTES = 1 << 20
 
 
 class UnwrapDependencies(Protocol):
-    """Dependencies for decoding the layers of a backup file."""
-
     @property
     def context(self) -> Context: ...
 
@@ -94,10 +88,10 @@ class UnwrappedFile:
 def unwrap_file(
     path: Path, *, name: str, dependencies: UnwrapDependencies, limit_bytes: int = MAX_PLAIN_BYTES
 ) -> Iterator[UnwrappedFile]:
-    """Remove all layers from a file and yield the database inside. `name` is the original file name or URL.
+    """Yield the database inside a file. `name` is the original file name or URL.
 
     Raises UnsupportedFormat if the content is not a database, and SnapshotDamaged if a layer is corrupt or exceeds
-    `limit_bytes`. Can also raise FileUnreadable, IdentityMissing, DecryptionFailed, LocalStorageFull or Cancelled.
+    `limit_bytes`.
     """
     facts = parse_backup_name(name if "://" in name else os.path.abspath(name))  # noqa: PTH100 - a name, not a path
     unwrapper = _Unwrapper(name, dependencies, limit_bytes)
@@ -137,10 +131,7 @@ def unwrap_file(
 
 
 def _choose_name_facts(outside: ParsedBackupName, inside: ParsedBackupName) -> ParsedBackupName:
-    """Choose between the facts from an archive's name and the facts from the name of the file inside it.
-
-    The earlier time is preferred, because a snapshot is taken before it is archived.
-    """
+    """Prefer the name with the earlier time, because a snapshot is taken before it is archived."""
     if inside.taken_at is None:
         return inside if outside == ParsedBackupName() else outside
     is_later = outside.taken_at is None or outside.is_approximate or outside.taken_at > inside.taken_at
@@ -148,7 +139,6 @@ def _choose_name_facts(outside: ParsedBackupName, inside: ParsedBackupName) -> P
 
 
 def read_chunks(path: Path, *, name: str, context: Context) -> Iterator[bytes]:
-    """Yield a local file in chunks of 1 MiB and report the progress. Raises FileUnreadable or Cancelled."""
     with _translate_read_errors(name, path), path.open("rb") as file:
         yield from context.track_chunks(_chunks(file))
 
@@ -270,8 +260,6 @@ def _translate_read_errors(name: str, path: Path) -> Iterator[None]:
 
 @dataclass(frozen=True, slots=True)
 class _Unwrapper:
-    """Identifies and decodes the layers of one file."""
-
     name: str
     dependencies: UnwrapDependencies
     limit_bytes: int
@@ -296,7 +284,6 @@ class _Unwrapper:
             return kind, file_stat.st_size, datetime.fromtimestamp(file_stat.st_mtime, UTC)
 
     def decode_layer(self, path: Path, kind: FileKind, scratch: ScratchFile) -> _PackedFile:
-        """Decode one layer into `scratch`, and return the layer's metadata about the inner file."""
         layer = kind.format
         if layer in (FileFormat.ZIP, FileFormat.TAR):
             return self._unpack(path, layer, scratch)
@@ -356,7 +343,6 @@ class _Unwrapper:
         return packed
 
     def _choose_entry(self, files: Sequence[_PackedFile], layer: FileFormat) -> _PackedFile:
-        """Return the archive's only file, or else its only database, or else the only file that could contain one."""
         chosen = files
         if 1 < len(files) <= _MAX_ARCHIVE_FILES:
             kinds = [(entry, _kind_of(entry)) for entry in files]

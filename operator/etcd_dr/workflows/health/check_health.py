@@ -1,10 +1,7 @@
 """Run rounds of health checks and log the results.
 
-Each round observes the cluster, evaluates the health rules and emits one `health.checked` event. To avoid repetition,
-the event is logged at the report's severity only if the findings have changed, and otherwise at info level. Individual
-findings are logged when they appear (`health.raised`) and when they are resolved (`health.cleared`).
-
-About 80 earlier observations at most are kept for rules that analyze trends. Older observations are downsampled.
+To avoid repetition, `health.checked` is logged at the report's severity only if the findings have changed. Up to about
+80 observations are kept for rules that analyze trends.
 """
 
 from __future__ import annotations
@@ -33,10 +30,7 @@ _LEVELS: Mapping[Severity, Level] = {
 }
 
 RECHECK_AFTER_SECONDS = 3.0
-"""The time from the start of the first round to the second round.
-
-It is long enough for a leader election, or for two writes to a critically slow disk.
-"""
+"""The time between the starts of the two rounds. It allows for an election, or two writes to a critically slow disk."""
 MAX_FIRST_CHECK_SECONDS = 4.0
 """A slower first round is not repeated, because monitoring systems typically time out a check after ten seconds."""
 # Pairs of (maximum age, sampling interval). Each interval divides the next, so that downsampling is stable.
@@ -48,7 +42,6 @@ _HISTORY_RESOLUTIONS = (
 
 
 def seconds_until_recheck(first_seconds: float) -> float:
-    """Return the seconds to wait before the second round, given the duration of the first."""
     return max(0.0, RECHECK_AFTER_SECONDS - first_seconds)
 
 
@@ -76,7 +69,7 @@ def _history_bucket(taken_at: datetime, now: datetime) -> tuple[int, int] | None
 
 
 class Observer(Protocol):
-    """A source of observations of one cluster, such as `ClusterObserver` or a stub for a cluster without endpoints."""
+    """A source of observations of one cluster."""
 
     @property
     def clock(self) -> Clock: ...
@@ -88,9 +81,7 @@ class Observer(Protocol):
 class HealthMonitor:
     """Runs repeated health checks on one cluster. Rounds must not run concurrently.
 
-    Peer ports are probed only once per `peer_probe_interval`, because etcd logs each rejected connection. The rounds in
-    between reuse the last peer certificates. `platform` selects the commands shown in hints. `pods` is set if the
-    members run in a StatefulSet.
+    Peer ports are probed only once per `peer_probe_interval`, because etcd logs each rejected connection.
     """
 
     cluster: str

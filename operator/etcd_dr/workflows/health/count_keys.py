@@ -87,10 +87,7 @@ class KeyCounter:
         return sum(member.count_keys(prefix=prefix, deadline=self.deadline).keys for prefix in prefixes)
 
     def _find_event_prefixes(self, member: EtcdMember) -> Iterator[bytes]:
-        """Yield the event key prefix of each Kubernetes cluster that is stored in etcd.
-
-        A cluster can use any prefix, so this inspects the first key under each prefix.
-        """
+        """Inspect the first key under each prefix, because a Kubernetes cluster can use any prefix."""
         since = b""
         for _ in range(_MAX_PREFIXES):
             key = member.first_key(since=since, deadline=self.deadline)
@@ -104,7 +101,6 @@ class KeyCounter:
 
 
 def _rank(health: MemberHealth | None) -> int:
-    """Return a sort key that puts reachable followers first, then the leader, then all other members."""
     if health is None:
         return len(_COUNTING_ORDER)
     is_usable = health.is_reachable and health.role in _COUNTING_ORDER

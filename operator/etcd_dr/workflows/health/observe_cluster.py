@@ -1,12 +1,8 @@
 """Probe all etcd members concurrently and combine the results into one observation, even if requests hang or fail.
 
-1. Probe every configured endpoint. Start probing the peer ports as soon as a member list arrives.
-2. When the members are identified or the deadline expires, probe the listed members that have no configured endpoint
-   and have not responded.
-3. Collect the results. Requests that are still pending are recorded as `etcd.timeout` failures.
-
-An observation takes at most one deadline, or two if step 2 finds a member, plus a short grace period. It never calls
-HashKV, which blocks the member's reads and writes.
+An observation takes at most one deadline, or two if it discovers a member without a configured endpoint, plus a short
+grace period. Pending requests are recorded as `etcd.timeout` failures. HashKV is never called, because it blocks the
+member's reads and writes.
 """
 
 from __future__ import annotations
@@ -61,12 +57,7 @@ class _EndpointProbe:
     """Probes one endpoint and holds the results, which any thread may read.
 
     The requests run in three threads, each with the full deadline, so that requests that hang without quorum do not
-    delay the others:
-
-    - `identity` requests the status, the member list and the status again. If the first request fails, it only resolves
-      the host name, which helps to match the endpoint to a member.
-    - `quorum` performs a linearizable read and then lists the alarms.
-    - `http` fetches the HTTP pages, the server's time and its certificate.
+    delay the others. If the status request fails, the host name is resolved to help match the endpoint to a member.
     """
 
     observer: ClusterObserver
@@ -92,7 +83,6 @@ class _EndpointProbe:
             self._start_lane("http", partial(self._probe_http, self.observer.probe))
 
     def collect(self) -> EndpointObservation:
-        """Return the results received so far, with pending requests marked as timed out."""
         results = dict(self._results)
         for name, queries in _QUERIES_BY_LANE.items():
             missing = next((query for query in queries if query not in results), None)
@@ -168,10 +158,7 @@ class _EndpointProbe:
 
 @dataclass(slots=True)
 class _PeerProbe:
-    """Fetches the TLS certificate of each peer URL in a cluster once.
-
-    Several threads may call `add` with overlapping member lists.
-    """
+    """Fetches the TLS certificate of each peer URL once. `add` is thread-safe."""
 
     probe: MemberProbe
     runner: Lanes
@@ -183,7 +170,6 @@ class _PeerProbe:
     _lock: threading.Lock = field(default_factory=threading.Lock)
 
     def add(self, members: MemberList) -> None:
-        """Start probing the HTTPS peer URLs that were not in an earlier member list."""
         with self._lock:
             for member in members.members:
                 for url in member.peer_urls:
@@ -200,7 +186,6 @@ class _PeerProbe:
             return tuple(self._lanes)
 
     def collect(self) -> tuple[PeerCertificate, ...]:
-        """Return the certificates received so far, with pending requests marked as `etcd.timeout` failures."""
         timed_out: ProbeResult[Certificate] = ProbeResult.failed(_timeout_failure(self.deadline))
         with self._lock:
             return tuple(
@@ -247,7 +232,6 @@ class ClusterObserver:
         self.lanes = Lanes(self.clock)
 
     def observe(self, *, probe_peers: bool = True) -> Observation:
-        """Probe the cluster and return an observation. Failures are recorded in the observation instead of raised."""
         taken_at = self.clock.now()
         started = self.clock.monotonic()
         client_certificates = self.probe.local_certificates() if self.probe else NOT_PROBED
@@ -301,19 +285,12 @@ class ClusterObserver:
 
 
 def _was_tried(row: ListedMember) -> bool:
-    """Return whether one of the member's advertised client URLs has been probed.
-
-    A probe through another host name does not count, because it may have failed only on a certificate name mismatch.
-    """
+    """Count only advertised URLs, because a probe through another host name may fail on a certificate name mismatch."""
     return any(same_host_port(tried.endpoint, url) for tried in row.failed_endpoints for url in row.member.client_urls)
 
 
 def reachable_url(member: Member, probed_urls: Sequence[str]) -> str | None:
-    """Return the member's first unprobed client URL that is usable from this host, or None.
-
-    A loopback address is usable only if `probed_urls` also contains a loopback address. Wildcard addresses such as
-    0.0.0.0 are never usable.
-    """
+    """Return the member's first unprobed client URL that is usable from this host, or None."""
     are_local = any(is_loopback(url) for url in probed_urls)
     for url in member.client_urls:
         parts = urlsplit(url)

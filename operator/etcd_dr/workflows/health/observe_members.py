@@ -54,7 +54,6 @@ class LiveCluster:
 
     @property
     def voter_count(self) -> int:
-        """The number of voting members, according to the status responses and the member list."""
         responding = sum(member.status is not None and not member.status.is_learner for member in self.members)
         return max(responding, len(self.member_list.voters) if self.member_list else 0)
 
@@ -80,10 +79,7 @@ class _MemberResponse:
 def observe_members(
     connector: EtcdConnector, *, deadline: float, extra_endpoint: str | None = None
 ) -> Iterator[LiveCluster]:
-    """Connect to every member and yield the observed cluster. The connections are closed when the context exits.
-
-    `deadline` is the timeout per request, in seconds. Raises ConfigError if the certificate files are unusable.
-    """
+    """Connect to every member and yield the observed cluster. `deadline` is the timeout per request, in seconds."""
     with ExitStack() as stack:
         connections: dict[str, EtcdMember] = {}
 
@@ -174,7 +170,6 @@ def _refresh_if_lagging(
 
 
 def _undiscovered_endpoints(member_list: MemberList | None, responses: Sequence[_MemberResponse]) -> Iterator[str]:
-    """Yield the first client URL of each listed member that has not responded, unless that URL was already tried."""
     responding_ids = {response.observed.id for response in responses}
     queried_endpoints = {response.observed.endpoint for response in responses}
     for member in member_list.members if member_list else ():

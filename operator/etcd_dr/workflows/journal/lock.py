@@ -32,7 +32,6 @@ def lock_key(layout: ClusterLayout) -> str:
 
 
 def read_lock(archive: Archive) -> RecoveryLock | None:
-    """Return the active recovery lock, or None if there is no active lock. Raises JournalDamaged or StoreError."""
     store = archive.store
     key = lock_key(archive.layout)
     try:
@@ -82,7 +81,6 @@ def release_lock(archive: Archive, recovery_id: str) -> bool:
 
 
 def _create_lock(archive: Archive, requested: RecoveryLock) -> None:
-    """Create the lock object, or overwrite a released lock. Raises RecoveryLocked if another writer wins the race."""
     store = archive.store
     key = lock_key(archive.layout)
     body = canonical_json(requested)

@@ -40,7 +40,6 @@ from etcd_dr.workflows.journal.store import StoreJournal, require_plan
 REPORTING_PERIOD = timedelta(days=1)
 _MAX_RECENT_RECOVERIES = 3
 _MAX_SEARCHED_RECOVERIES = 10
-"""The number of recent recoveries to search for a successful restore."""
 _MAX_JOURNAL_ENTRIES = 2_000
 
 
@@ -82,7 +81,7 @@ def select_recovery_id(journal: JournalStore, id_prefix: str | None, *, lock: Re
 
 
 def _is_unfinished(journal: JournalStore, recovery_id: str) -> bool:
-    """Return whether a recovery is unfinished. A damaged journal counts as unfinished, so that the user sees it."""
+    """A damaged journal counts as unfinished, so that the user sees it."""
     try:
         return not JournalProgress.of(journal.entries(recovery_id)).state.is_terminal
     except JournalDamaged:
@@ -90,7 +89,6 @@ def _is_unfinished(journal: JournalStore, recovery_id: str) -> bool:
 
 
 def read_recovery(recovery_id: str, journal: JournalStore, *, archive: Archive | None) -> RecoveryStatus:
-    """Return a recovery's status. Raises RecoveryError if it is unknown, JournalDamaged or StoreError."""
     plan = require_plan(recovery_id, journal)
     entries = journal.entries(recovery_id)
     return RecoveryStatus.of(plan, entries, lag=journal.lag, lock=_try_read_lock(archive))
@@ -112,10 +110,7 @@ def read_recoveries(journal: JournalStore, *, archive: Archive | None) -> tuple[
 
 
 def last_restored_snapshot(journal: StoreJournal) -> RecoveredSnapshot | None:
-    """Return the snapshot used by the most recent successful restore, or None if no restore is found.
-
-    Damaged and untrusted journals are skipped. Raises StoreError.
-    """
+    """Return the snapshot of the last successful restore, skipping damaged and untrusted journals."""
     for recovery_id in reversed(journal.recovery_ids()[-_MAX_SEARCHED_RECOVERIES:]):
         with suppress(JournalDamaged, ManifestInvalid, ManifestVersionUnknown, RecoveryNotVouched, ObjectMissing):
             entries = journal.entries(recovery_id)
@@ -154,7 +149,6 @@ class RecoveryMonitor:
         """The snapshot used by the last successful restore. It is updated only while no recovery is in progress."""
 
     def poll(self, *, now: datetime) -> ProbeResult[MonitoredRecovery]:
-        """Return the progress of the current recovery, or an empty result if there is nothing to report."""
         try:
             recovery = self._find_current()
         except EtcdDrError as error:
@@ -194,7 +188,6 @@ class RecoveryMonitor:
         return lock
 
     def _read(self, recovery_id: str, lock: RecoveryLock | None) -> MonitoredRecovery | None:
-        """Return a recovery's progress, or None if it has no journal."""
         if lock is None and self._completed is not None and self._completed.recovery_id == recovery_id:
             return self._completed
         try:

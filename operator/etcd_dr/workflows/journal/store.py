@@ -124,7 +124,6 @@ class MirroredJournal:
             return len(self._unmirrored)
 
     def plan(self, recovery_id: str) -> Plan | None:
-        """Return the local plan, or fetch it from the mirror if there is no local copy."""
         plan = self._local.plan(recovery_id)
         if plan is None:
             plan = self._mirror.plan(recovery_id)
@@ -134,10 +133,6 @@ class MirroredJournal:
         return plan
 
     def entries(self, recovery_id: str) -> tuple[JournalEntry, ...]:
-        """Synchronize the two journals and return the entries of the longer journal.
-
-        Raises JournalDamaged if the journals have diverged.
-        """
         with self._mutex:
             local = self._local.entries(recovery_id)
             try:
@@ -164,7 +159,6 @@ class MirroredJournal:
             return local if len(local) >= len(remote) else remote
 
     def recovery_ids(self) -> Sequence[str]:
-        """Return the recovery IDs from both journals, or only the local IDs if the mirror is unavailable."""
         ids = set(self._local.recovery_ids())
         try:
             ids |= set(self._mirror.recovery_ids())
@@ -208,8 +202,6 @@ def _diverged_error(recovery_id: str, *, local_path: str, remote_entry: JournalE
 
 
 class _CachedJournalEntry(NamedTuple):
-    """A journal entry and the result of checking its signature."""
-
     entry: JournalEntry
     signature_check: SignatureCheck
 
@@ -408,7 +400,6 @@ class JournalRecorder:
 
 
 def require_plan(recovery_id: str, journal: JournalStore) -> Plan:
-    """Return the plan of a recovery. Raises RecoveryError if the recovery is unknown."""
     plan = journal.plan(recovery_id)
     if plan is None:
         raise RecoveryError(

@@ -92,11 +92,9 @@ class Defragmenter:
     """The NOSPACE alarm, as of the latest check of the members."""
 
     def plan(self) -> DefragmentationPlan:
-        """Return the current defragmentation plan without changing anything."""
         return self._check_node(*self._check_and_plan())
 
     def _check_node(self, cluster: ClusterCheck, plan: DefragmentationPlan) -> DefragmentationPlan:
-        """Add an obstacle to the plan if the next member lacks disk space or its liveness probe would fail too soon."""
         if plan.blocker is not None or not plan.due:
             return plan
         member = plan.due[0]

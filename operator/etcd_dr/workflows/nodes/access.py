@@ -15,7 +15,6 @@ _PARALLEL_NODES = 8
 
 
 def check_node_access(control_plane: ControlPlane) -> tuple[NodeAccess, ...]:
-    """Check that every node accepts a login and has readable etcd launch settings. Raises Cancelled."""
     with ThreadPoolExecutor(_PARALLEL_NODES, thread_name_prefix="access") as pool:
         return tuple(pool.map(_check_node, control_plane.nodes))
 
@@ -34,7 +33,6 @@ def _check_node(node: Node) -> NodeAccess:
 
 
 def check_talos_access(fleet: TalosFleet) -> tuple[NodeAccess, ...]:
-    """Query the Talos API of every node. Raises ConfigError, and EtcdError if the nodes cannot be listed."""
 
     def check(address: str) -> NodeAccess:
         location = f"Talos API {address}"

@@ -58,11 +58,7 @@ _PARALLEL_NODES = 8
 def find_machines(
     kubernetes_state: StaleKubernetesState, control_plane: ControlPlane | None
 ) -> tuple[MachineIdentity, ...]:
-    """Return the identities of the configured nodes, or an empty tuple if node access is not configured.
-
-    The nodes are contacted for their other names and addresses only if a node in the snapshot matches no configured
-    name.
-    """
+    """Identify the configured nodes, contacting them only if a node in the snapshot matches no configured name."""
     if control_plane is None:
         return ()
     machines = tuple(MachineIdentity(frozenset({node.name}), was_inspected=True) for node in control_plane.nodes)
@@ -104,7 +100,6 @@ def describe_companions(files: Iterable[CompanionFile], context: Context) -> tup
 
 
 def compare_nodes(snapshot: Snapshot, environment: RestoreEnvironment) -> Iterator[EnvironmentDifference]:
-    """Yield the differences between the nodes' files and the snapshot's, and among the nodes. Raises Cancelled."""
     control_plane = environment.control_plane
     manifest = snapshot.manifest
     if control_plane is None:
@@ -144,7 +139,6 @@ def _is_api_server_manifest(path: str) -> bool:
 
 
 def _try_read_companions(snapshot: Snapshot, environment: RestoreEnvironment) -> tuple[CompanionFile, ...]:
-    """Return the snapshot's companion files, or an empty tuple if they cannot be read or decrypted."""
     companions = snapshot.manifest.companions
     if companions is None:
         return ()
@@ -173,10 +167,7 @@ def _read_node(
     key_files: Sequence[str],
     environment: RestoreEnvironment,
 ) -> _NodeFileContents | None:
-    """Read a node's API server manifests, keys and CA certificates, or return None if it is unreachable.
-
-    `key_files` lists the snapshot's EncryptionConfiguration paths. They are used if the API server's flags are unknown.
-    """
+    """Return None if the node is unreachable. `key_files` is used if the API server's flags are unknown."""
     bodies: dict[str, bytes] = {}
     absent = set(environment.replaced_files.get(node.name, ()))
     unreadable: set[str] = set()
@@ -235,7 +226,6 @@ def _with_restored_files(
 def _compare_keys(
     contents: _NodeFileContents, files: Sequence[CompanionFile], snapshot: Snapshot, environment: RestoreEnvironment
 ) -> Iterator[EnvironmentDifference]:
-    """Yield a difference for each EncryptionConfiguration on the node that lacks any of the snapshot's keys."""
     for path in contents.key_files:
         body = contents.bodies.get(path)
         list_keys = environment.list_keys
@@ -304,7 +294,6 @@ def _compare_kubernetes_state(snapshot: Snapshot, environment: RestoreEnvironmen
 
 
 def compare_environment(snapshot: Snapshot, environment: RestoreEnvironment) -> tuple[EnvironmentDifference, ...]:
-    """Return all differences between the snapshot and the restore environment. Raises Cancelled."""
     differences: list[EnvironmentDifference] = []
     # The nodes' files matter even if the etcd data does not come from the snapshot.
     comparisons: Sequence[EnvironmentComparison] = (

@@ -60,7 +60,6 @@ def discover_from_this_host(inspector: NodeInspector, *, endpoints: Sequence[str
 
 
 def inspect_specified_nodes(inspector: NodeInspector, specified: Sequence[DiscoveredNode]) -> NodeDiscoveryResult:
-    """Inspect the etcd setup of the nodes that the user specified."""
     local = inspector.inspect_this_host()
     nodes = []
     for node in specified:
@@ -104,7 +103,6 @@ def discover_for_recovery(
 
 
 def _is_member(local: DiscoveredNode, endpoints: Sequence[str], inspector: NodeInspector) -> bool:
-    """Return whether the local host belongs to the cluster at `endpoints`, or True if `endpoints` is empty."""
     if not endpoints or local.setup is None:
         return True
     hosts = set(routable_hosts(endpoints))
@@ -117,7 +115,6 @@ def _is_member(local: DiscoveredNode, endpoints: Sequence[str], inspector: NodeI
 def _live_members(
     nodes: Sequence[DiscoveredNode], inspector: NodeInspector, stored: Sequence[MemberListEntry] = ()
 ) -> Sequence[Member]:
-    """Return the live member list. If the local member does not respond, query the peers recorded on its disk."""
     lists = inspector.member_lists(nodes)
     if not lists and nodes:
         with_peers = add_members(nodes, inspector.members_on_disk(nodes[0]))
@@ -158,5 +155,4 @@ def _addresses(nodes: Sequence[DiscoveredNode]) -> str:
 
 
 def ssh_node_flags(nodes: Sequence[DiscoveredNode]) -> str:
-    """Return the `--ssh-node` flags that specify the nodes."""
     return " ".join(f"--ssh-node {node.flag_value}" for node in nodes)

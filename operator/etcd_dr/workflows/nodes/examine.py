@@ -1,12 +1,8 @@
 """Concurrent, read-only inspection of nodes and etcd members for the `doctor` command.
 
-- An inspection returns shortly after its deadline at the latest. Unfinished queries are reported as failures, and
-  completed results are kept.
-- etcd is inspected with the standard health check. The check is repeated if a finding needs a second observation and
-  there is enough time.
-- A node with shell access is inspected in one thread. On Talos, each query has its own thread, so that a hung query
-  does not block the others.
-- The keys of `TALOS_QUERIES` must match the field names of `TalosReport`. Recoveries use some of the same queries.
+- An inspection returns shortly after its deadline at the latest, and reports unfinished queries as failures.
+- On Talos, each query has its own thread, so that a hung query does not block the others.
+- The keys of `TALOS_QUERIES` must match the field names of `TalosReport`.
 """
 
 from __future__ import annotations
@@ -75,7 +71,6 @@ _MAX_TASKS_PER_NODE = 64
 
 
 def select_nodes(nodes: Sequence[NodeSection], selectors: Collection[str]) -> list[str]:
-    """Return the names of the nodes selected by name or address. Raises UsageError for an unknown node."""
     addresses = {node.name: node.address or node.name for node in nodes}
     unknown = [selector for selector in selectors if selector not in addresses and selector not in addresses.values()]
     if unknown:
@@ -90,7 +85,6 @@ def select_nodes(nodes: Sequence[NodeSection], selectors: Collection[str]) -> li
 def select_unreachable_nodes(
     nodes: Sequence[NodeSection], *, endpoints: Collection[str], names: Collection[str | None]
 ) -> list[str]:
-    """Return the names of the nodes that match the given names or endpoints of unreachable members."""
     hosts = {url_host_port(endpoint)[0] for endpoint in endpoints}
     return [node.name for node in nodes if node.name in names or node.address in hosts]
 
@@ -137,7 +131,6 @@ class EtcdCheckRunner:
                 self._observations.append(self.options.observe())
 
     def latest(self) -> ClusterCheck | None:
-        """Return the latest health check, with any earlier check as its history, or None if no check has finished."""
         observations = tuple(self._observations)
         if not observations:
             return None
@@ -290,14 +283,10 @@ def examine_talos(
 ) -> TalosObservation:
     """Inspect the Talos nodes concurrently, taking little more than `deadline` seconds in total.
 
-    1. Query each node's version, and skip the node's other queries if the connection fails.
-    2. If `etcd` is set, run the health check. It measures latency, so it runs after connecting and before the other
-       queries. A hung node delays each stage only briefly.
-    3. Run the other queries. Kubernetes is queried if `open_api` is set and Talos issues a kubeconfig, which requires
-       os:admin. Worker nodes only get a port check.
+    The health check measures latency, so it runs after connecting and before the other queries. Querying Kubernetes
+    requires `open_api` and os:admin.
 
     `roles` are the client's roles in the talosconfig. `is_complete` is True if `addresses` includes all known nodes.
-    Raises ConfigError.
     """
     tasks = Lanes(clock, limit=_MAX_TASKS_PER_NODE * (len(addresses) + 1))
     until = clock.monotonic() + deadline + _GRACE_SECONDS
@@ -348,8 +337,6 @@ def examine_talos(
 
 @dataclass(slots=True)
 class _TalosNodeInspection:
-    """Runs the queries for one Talos node in separate threads, and collects their results."""
-
     node: TalosNode
     probe: PortProbe
     clock: Clock
@@ -370,10 +357,6 @@ class _TalosNodeInspection:
         self.tasks.append(("", self.runner.start(f"questions {self.node.address}", self._start_remaining_queries)))
 
     def wait_for_connection(self) -> bool:
-        """Wait briefly for the version query and the health check.
-
-        Return False if the connection to the node failed.
-        """
         until = self.expires_at - (1 - _INITIAL_WAIT_FRACTION) * self.deadline
         for event in (self.tasks[0][1].done, self.health_check_done):
             if event is not None:
@@ -384,10 +367,6 @@ class _TalosNodeInspection:
         return max(0.1, self.expires_at - self.clock.monotonic())
 
     def report(self) -> TalosReport:
-        """Return the results so far, with unfinished queries as timeouts.
-
-        A connection failure applies to all queries.
-        """
         version = self._results.get("version", NOT_PROBED)
         if version.failure_code in _CONNECTION_ERROR_CODES:
             return TalosReport(self.node.address, **dict.fromkeys(_NODE_QUERY_FIELDS, version))
@@ -399,7 +378,6 @@ class _TalosNodeInspection:
         return TalosReport(self.node.address, **results)
 
     def close_in_background(self) -> None:
-        """Close the connection without waiting for pending requests."""
         threading.Thread(target=self.node.close, name=f"close {self.node.address}", daemon=True).start()
 
     def _start_remaining_queries(self) -> None:
@@ -436,7 +414,6 @@ class _TalosNodeInspection:
             )
 
     def _query_services(self, timeout: float) -> tuple[talos.ServiceReport, ...]:
-        """Return the node's services. If etcd is not healthy, also start fetching the large etcd and machined logs."""
         services: tuple[talos.ServiceReport, ...] = TALOS_QUERIES["services"](self.node, timeout)
         if any(service.id == "etcd" and service.is_healthy is not True for service in services):
             for name in _UNHEALTHY_ETCD_QUERIES:

@@ -13,8 +13,6 @@ Result = TypeVar("Result")
 
 
 class CompletedCall(NamedTuple, Generic[Key, Result]):
-    """The outcome of one call, which is either a result or an exception."""
-
     key: Key
     result: Result | None
     error: Exception | None
@@ -66,11 +64,9 @@ class CallPool(Generic[Key, Result]):
         return completed._replace(was_slow=was_slow)
 
     def wake(self) -> None:
-        """Interrupt `wait`. This may be called from any thread."""
         self._done.put(None)
 
     def close(self) -> None:
-        """Signal each worker thread to exit after its current call."""
         for _ in range(self._threads):
             self._pending.put(None)
 

@@ -53,10 +53,7 @@ class MemberDataPaths:
 def find_data_directory(path: Path, *, wal: Path | None = None) -> MemberDataPaths | None:
     """Locate a member's database and WAL. Return None if `path` is a standalone file or does not exist.
 
-    `path` can be the data directory, its `member`, `snap` or `wal` subdirectory, or the `snap/db` file. `wal` is etcd's
-    --wal-dir, if the WAL is stored separately.
-
-    Raises UnsupportedFormat for any other directory, and FileUnreadable if the path cannot be read.
+    `path` can be the data directory, one of etcd's subdirectories or `snap/db`. `wal` is etcd's --wal-dir.
     """
     with _translate_os_errors(path):
         is_directory = _is_directory(path)
@@ -94,11 +91,7 @@ def _is_directory(path: Path) -> bool:
 def open_data_directory(
     paths: MemberDataPaths, *, scratch: ScratchSpace, warn: Callable[[str], None], context: Context
 ) -> Iterator[OpenDatabase]:
-    """Open the key history in a member's data directory. `warn` receives warnings for the user.
-
-    Raises SnapshotDamaged if neither the database nor the WAL is usable, FileUnreadable on an I/O error, and
-    LocalStorageFull if there is no disk space to copy the database.
-    """
+    """Open a member's key history. Raises SnapshotDamaged if neither the database nor the WAL is usable."""
     name = str(paths.path)
 
     def warn_undecided(number: int) -> None:

@@ -46,10 +46,7 @@ class DecodedObject:
 
 
 def show_object(stored: StoredObject, server: ObjectServer | None, *, token: str) -> DecodedObject:
-    """Decode a stored object for display, falling back to protobuf field numbers if no API server can decode it.
-
-    `token` is used to generate a unique name for dry runs. Raises SnapshotDamaged if the stored bytes are malformed.
-    """
+    """Decode a stored object, falling back to protobuf field numbers. `token` makes the names in dry runs unique."""
     try:
         return _decode(stored, server, token=token)
     except MalformedProtobuf as error:
@@ -80,11 +77,9 @@ def _decode(stored: StoredObject, server: ObjectServer | None, *, token: str) ->
 
 
 def _decode_with_server(stored: StoredObject, server: ObjectServer, *, token: str) -> KubernetesObject:
-    """Decode an object through a dry run on the API server. Raises KubernetesError on failure.
+    """Decode an object with a dry run. The caller removes the fields that the dry run adds.
 
-    An object that still exists is decoded with an update. A deleted object is decoded by creating it under a unique
-    name in a substitute namespace, because its own namespace may no longer exist. The caller removes the fields that
-    the dry run adds.
+    A deleted object is created in a substitute namespace, because its own namespace may no longer exist.
     """
     resource = server.resources().for_object(stored)
     served = convert_to_served_version(stored, resource) if resource is not None else None
@@ -173,7 +168,6 @@ def _decode_service(
 
 
 def _has_address_conflict(stored: StoredObject, resource: ApiResource, server: ObjectServer) -> bool:
-    """Return whether a live Service uses the stored Service's cluster IP or one of its node ports."""
     addresses = {stored.body.text(SPEC, CLUSTER_IP), *stored.body.numbers(SPEC, *NODE_PORTS)} - {"", "None", 0}
     try:
         specs = [service.get("spec") or {} for service in server.list(resource)]
@@ -184,7 +178,6 @@ def _has_address_conflict(stored: StoredObject, resource: ApiResource, server: O
 
 
 def _with_addresses(stored: StoredObject, document: KubernetesObject) -> KubernetesObject:
-    """Return a Service document with the stored cluster IPs and node ports filled in."""
     spec = dict(document["spec"])
     spec["clusterIP"] = stored.body.text(SPEC, CLUSTER_IP)
     if cluster_ips := stored.body.texts(SPEC, CLUSTER_IPS):
@@ -196,16 +189,12 @@ def _with_addresses(stored: StoredObject, document: KubernetesObject) -> Kuberne
 
 
 _DECODERS_BY_KIND = {"Job": _decode_job, "Pod": _decode_pod, "Service": _decode_service}
-"""Decoders for the kinds of deleted objects that need more than a plain dry-run create."""
 
 
 def _decode_by_replace(
     stored: StoredObject, live: KubernetesObject, resource: ApiResource, server: ObjectServer
 ) -> KubernetesObject:
-    """Decode an object with a dry-run update.
-
-    An update returns the live status, so the stored status is decoded separately through the status subresource.
-    """
+    """Decode the status separately through its subresource, because an update returns the live status."""
     for _ in range(MAX_CONFLICT_ATTEMPTS):
         document, live = dry_run_replace(stored, live, resource, server)
         document = {name: value for name, value in document.items() if name != "status" and value is not None}

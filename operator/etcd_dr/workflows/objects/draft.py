@@ -1,8 +1,4 @@
-"""Prepare an object restore for the user to confirm.
-
-This module chooses the source, finds the requested objects, plans the restore and rejects requests that cannot succeed.
-It also reports objects that the user might expect but that the plan does not restore.
-"""
+"""Prepare an object restore for the user to confirm, and report expected objects that the plan omits."""
 
 from __future__ import annotations
 
@@ -36,21 +32,16 @@ _CONTAINER_KINDS = {"namespaces": "namespace", CRD_RESOURCE: "crd"}
 """The command-line KIND of each resource whose KIND/NAME argument also selects the objects that it contains."""
 _PULL_SECRETS = ObjectField(3, "imagePullSecrets")
 FindObjects = Callable[[ObjectSelector], MatchedObjects]
-"""A function that finds the selected objects in one source."""
 _MISSING_OBJECT_ACTIONS = (ObjectAction.CREATE, ObjectAction.ASK)
 
 
 def find_missing_contents(
     plan: Sequence[PlannedObject], matches: MatchedObjects, *, server: ObjectServer, find: FindObjects
 ) -> dict[str, tuple[StoredObject, ...]]:
-    """Return the missing objects that the plan omits, although it restores their namespace or CRD.
+    """Return the missing objects that the plan omits from a restored namespace or CRD, keyed by its KIND/NAME argument.
 
-    A label or kind selector can match a namespace or CRD without its contents, which would restore it empty. Only
-    namespaces and CRDs that were deleted are checked, because deletions from a surviving namespace are assumed to be
-    intentional.
-
-    The result is keyed by the KIND/NAME argument that would restore the objects. `find` must search the source of
-    `matches`.
+    A selector can match a namespace or CRD without its contents, which would restore it empty. Deletions from a
+    surviving namespace are assumed to be intentional. `find` must search the source of `matches`.
     """
     selected = {stored.identity for stored in matches.objects}
     emptied = [
@@ -87,14 +78,11 @@ def find_missing_contents(
 
 
 def _is_default_service_account(stored: StoredObject) -> bool:
-    """Return whether an object is a namespace's automatic `default` ServiceAccount and has no image pull secrets."""
     is_default = (stored.builtin_kind, stored.name) == ("ServiceAccount", "default")
     return is_default and not stored.body.has(_PULL_SECRETS)
 
 
 class UnmatchedSelectors(NamedTuple):
-    """The requested namespaces and KIND/NAME arguments that matched no object."""
-
     namespaces: tuple[str, ...] = ()
     names: tuple[str, ...] = ()
 
@@ -104,8 +92,7 @@ def find_unmatched(
 ) -> UnmatchedSelectors:
     """Return the requested namespaces and names that matched no object in the source.
 
-    For example, one of several namespaces may have been deleted days before the others. If `is_undo` is set, objects
-    that still exist are not reported, because they have no deletion to undo. Raises ApiUnreachable if that check fails.
+    If `is_undo` is set, objects that still exist are not reported, because they have no deletion to undo.
     """
     matched_namespaces = {stored.namespace for stored in matches.objects}
     matched_namespaces |= {stored.name for stored in matches.objects if stored.builtin_kind == "Namespace"}
@@ -160,7 +147,6 @@ class ObjectRestoreRequest:
         return self.before_deletion and not self.has_explicit_source
 
     def check(self) -> None:
-        """Raise UsageError if the request selects no objects or has conflicting options."""
         if self.selection.matches_all and not self.before_deletion:
             raise UsageError(
                 "no objects were specified",
@@ -177,7 +163,7 @@ class ObjectRestoreRequest:
 
 @dataclass(frozen=True, slots=True)
 class RestoreDraft:
-    """An unconfirmed restore plan, with its source, the matched objects and any omitted namespace or CRD contents."""
+    """An unconfirmed restore plan and its source."""
 
     source: str
     matches: MatchedObjects
@@ -186,7 +172,6 @@ class RestoreDraft:
 
     @property
     def has_missing_objects(self) -> bool:
-        """Whether any object is missing from the cluster, as opposed to only modified."""
         return bool(self.missing_contents) or any(planned.action in _MISSING_OBJECT_ACTIONS for planned in self.plan)
 
     @property
@@ -200,7 +185,6 @@ class RestoreDraft:
 
     @property
     def write_count(self) -> int:
-        """The number of objects that the restore would write after the user confirms it."""
         return count_writes(self.plan)
 
 
@@ -211,10 +195,10 @@ def count_writes(plan: Sequence[PlannedObject]) -> int:
 def draft_restore(
     request: ObjectRestoreRequest, sources: ObjectSources, *, server: ObjectServer, warn: Callable[[str], object]
 ) -> RestoreDraft:
-    """Find the requested objects and plan their restore. `warn` receives warnings about skipped sources and objects.
+    """Find the requested objects and plan their restore.
 
     Raises SnapshotNotFound if no objects match, ApiDenied if every action is forbidden, and UsageError if etcd and the
-    API server belong to different clusters. Errors from opening a source propagate.
+    API server belong to different clusters.
     """
     if request.searches_sources:
         draft = _draft_undo(request, sources, server, warn)
@@ -256,7 +240,6 @@ def _build_draft(
 def _draft_undo(
     request: ObjectRestoreRequest, sources: ObjectSources, server: ObjectServer, warn: Callable[[str], object]
 ) -> RestoreDraft:
-    """Return a draft from the newest source that contains a selected object that is now missing."""
     searched: list[str] = []
     fallback: RestoreDraft | None = None
     for window in sources.windows(MAX_SEARCHED_SNAPSHOTS):
@@ -302,10 +285,7 @@ def _skip_routine_deletions(
     server: ObjectServer,
     warn: Callable[[str], object],
 ) -> RestoreDraft:
-    """Return an older draft from the change log if `draft` contains only routine deletions, or else `draft`.
-
-    This prevents a pod that was deleted a minute ago from hiding a namespace that was deleted an hour ago.
-    """
+    """Search the change log, so that a recent pod deletion does not hide an earlier namespace deletion."""
     if request.selection.names or not draft.is_routine:
         return draft
     for window in sources.logged():
@@ -324,7 +304,6 @@ def _skip_routine_deletions(
 
 
 def _check_permissions(plan: Sequence[PlannedObject], server: ObjectServer) -> None:
-    """Raise a single ApiDenied error if every action is forbidden, instead of reporting each object separately."""
     forbidden = [
         planned for planned in plan if planned.action is ObjectAction.REFUSED and "forbidden" in planned.reason
     ]

@@ -45,14 +45,12 @@ MAX_CONFLICT_ATTEMPTS = 5
 def get_if_readable(
     server: ObjectServer, resource: ApiResource | None, namespace: str, name: str
 ) -> KubernetesObject | None:
-    """Return the live object, or None if it does not exist or access is denied."""
     with suppress(ApiDenied):
         return server.get(resource, namespace, name) if resource is not None else None
     return None
 
 
 def convert_for_server(resource: ApiResource, stored: StoredObject) -> StoredObject:
-    """Convert an object to the API version of `resource`. Raises ResourceInvalid if it cannot be converted."""
     served = convert_to_served_version(stored, resource)
     if served is None:
         raise ResourceInvalid(f"cannot convert {stored.api_version} to {resource.api_version}")
@@ -88,12 +86,11 @@ def dry_run_replace(
 def compare(
     stored: StoredObject, live: KubernetesObject, resource: ApiResource, server: ObjectServer, *, scaled: bool = False
 ) -> tuple[FieldChange, ...]:
-    """Return the fields that restoring the stored object would change. See `dry_run_replace` for the errors."""
+    """Return the fields that restoring the stored object would change."""
     return diff_manifests(*dry_run_replace(stored, live, resource, server, scaled=scaled))
 
 
 def has_autoscaler(stored: StoredObject, server: ObjectServer) -> bool:
-    """Return whether a HorizontalPodAutoscaler controls the workload's replica count."""
     resource = server.resources().for_kind("autoscaling", "HorizontalPodAutoscaler")
     if resource is None or stored.builtin_kind not in ("Deployment", "StatefulSet", "ReplicationController"):
         return False
@@ -172,7 +169,6 @@ class _ObjectComparison:
             yield from self._created_since(resource, namespace, names)
 
     def _is_ignored(self, stored: StoredObject) -> bool:
-        """Return whether an object is constantly updated by controllers and its kind was not explicitly requested."""
         requested_kinds = (*self.selection.kinds, *(kind for kind, _ in self.selection.names))
         is_controlled = stored.builtin_kind in ("Pod", "ReplicaSet") and stored.controller is not None
         is_generated = (
@@ -229,10 +225,10 @@ def _is_same(stored: StoredObject, live: KubernetesObject) -> bool:
 def dry_run_plan(
     plan: Sequence[PlannedObject], *, server: ObjectServer, token: str
 ) -> dict[ObjectIdentity, DryRunResult]:
-    """Dry-run each creation in a plan, and return the API server's result for each object.
+    """Dry-run each creation in a plan.
 
-    If an object's namespace does not exist yet, the object is tested in a substitute namespace, whose quotas and
-    policies apply. `token` is used to generate a unique name in that namespace.
+    If a namespace does not exist yet, its objects are tested in a substitute namespace, whose quotas and policies
+    apply.
     """
     resources = server.resources()
     results = dict[ObjectIdentity, DryRunResult]()

@@ -69,7 +69,6 @@ class ObjectHistory:
     """The UID of the cluster's `kube-system` namespace, or an empty string if it cannot be read."""
 
     def parse_key(self, key: bytes) -> ParsedObjectKey | None:
-        """Parse an etcd key, or return None if it is not the key of an object in this cluster."""
         return self.keys.parse_key(key)
 
     def read(self, version: KeyVersion) -> StoredObject | None:
@@ -94,7 +93,6 @@ class ObjectHistory:
         return self.clusters_of(self._find_markers(explicit_prefix))
 
     def clusters_of(self, markers: Mapping[bytes, KeyVersion]) -> tuple[Self, ...]:
-        """Return a view of each cluster that the given marker keys identify."""
         marker_keys = [key for key, version in markers.items() if is_cluster_marker(key, version.value or b"")]
         return tuple(
             replace(self, keys=keys, uid=self._uid(keys, markers))
@@ -108,7 +106,6 @@ class ObjectHistory:
         return stored.uid if stored is not None else ""
 
     def _find_markers(self, explicit_prefix: str | None) -> Mapping[bytes, KeyVersion]:
-        """Return the marker keys of the cluster at `explicit_prefix` and of clusters written since the compaction."""
         markers: dict[bytes, KeyVersion] = {}
         cluster_prefixes: set[bytes] = set()
         tried: set[bytes] = set()
@@ -141,7 +138,6 @@ class ObjectDatabase(ObjectHistory):
     source: DatabaseHistory
 
     def live(self, *, key_filter: Callable[[bytes], bool] = lambda _: True) -> Iterator[tuple[bytes, StoredObject]]:
-        """Yield the key and object for each live key that passes `key_filter`."""
         for key, record in self.source.live():
             if key_filter(key) and (stored := self.read(KeyVersion.parse(record))) is not None:
                 yield key, stored
@@ -166,22 +162,18 @@ class ClusterChoice:
     server_uid: Callable[[], str] = lambda: ""
 
     def history(self, source: KeyHistory) -> ObjectHistory:
-        """Return the selected cluster's view of a key history. Raises UsageError if no single cluster matches."""
         unscoped = ObjectHistory(source, self.decrypt_value)
         return self._choose(unscoped, unscoped.clusters(explicit_prefix=self.prefix))
 
     def database(self, source: DatabaseHistory) -> ObjectDatabase:
-        """Return the selected cluster's view of a database. Raises UsageError if no single cluster matches."""
         unscoped = ObjectDatabase(source, self.decrypt_value)
         return self._choose(unscoped, unscoped.clusters())
 
     def histories(self, source: KeyHistory) -> Sequence[ObjectHistory]:
-        """Return a view of every cluster in a key history, or only of the cluster at `prefix` if that is set."""
         unscoped = ObjectHistory(source, self.decrypt_value)
         return self._choose_all(unscoped, unscoped.clusters(explicit_prefix=self.prefix))
 
     def databases(self, source: DatabaseHistory) -> Sequence[ObjectDatabase]:
-        """Return a view of every cluster in a database, or only of the cluster at `prefix` if that is set."""
         unscoped = ObjectDatabase(source, self.decrypt_value)
         return self._choose_all(unscoped, unscoped.clusters())
 
@@ -193,10 +185,9 @@ class ClusterChoice:
         on_unreadable: Callable[[bytes], object] = lambda _: None,
         max_buffered: int = _MAX_BUFFERED_RECORDS,
     ) -> Iterator[tuple[ObjectDatabase, StoredObject]]:
-        """Yield the cluster and object for each live key that passes `key_filter`, in the clusters of `databases`.
+        """Yield the cluster and object for each live key that passes `key_filter`.
 
-        `on_unreadable` receives the key of each object that cannot be decoded. The database is scanned once for both
-        clusters and objects, or twice if more than `max_buffered` keys match.
+        The database is scanned once, or twice if more than `max_buffered` keys match.
         """
         markers: dict[bytes, KeyVersion] = {}
         buffered: list[tuple[bytes, memoryview]] | None = []
@@ -262,7 +253,6 @@ class MatchedObjects:
 
 
 def find_live(database: ObjectDatabase, selection: ObjectSelector) -> MatchedObjects:
-    """Return the selected live objects, with the namespaces and CRDs that a restore may need."""
     objects: list[StoredObject] = []
     prerequisites: list[StoredObject] = []
     for key, stored in database.live(
@@ -313,7 +303,6 @@ def find_deleted(history: ObjectHistory, selection: ObjectSelector) -> MatchedOb
 
 
 def find_at(history: ObjectHistory, selection: ObjectSelector, revision: int) -> MatchedObjects:
-    """Return the selected objects at a revision. Raises RevisionUnavailable if the revision has been compacted."""
     keys = chain(history.source.keys(), (change.key for change in history.source.changes()))
     revisions = {key: revision for key in keys if selection.may_match_key(key) or _is_prerequisite(history, key)}
     objects = [stored for _, stored in history.at(revisions)]

@@ -64,14 +64,10 @@ from etcd_dr.workflows.objects.sources import (
 )
 
 _SEGMENT_TIME_PRECISION = timedelta(seconds=1)
-"""The precision of the timestamps in segment names."""
 _MEMBER_TIMEOUT_SECONDS = 10.0
 """A short timeout, so that an unresponsive member does not delay the results from the store."""
 _PREFETCH_BYTES = 256 << 10
-"""The number of stored bytes to prefetch.
-
-Prefetching hides the store's latency, which matters only for small segments.
-"""
+"""Prefetching hides the store's latency, which matters only for small segments."""
 _MAX_DELETIONS = 3
 _MAX_COMPARED_GAPS = 3
 """The maximum number of gaps to search for deletions. Each gap requires reading two snapshots."""
@@ -98,7 +94,6 @@ class UnrecordedInterval:
 
 
 def _find_gaps(spans: Sequence[LogSpan], snapshots: Sequence[Snapshot]) -> Iterator[UnrecordedInterval]:
-    """Yield the gaps between spans, oldest first."""
     last: LogSpan | None = None
     for span in sorted(spans, key=lambda span: span.since):
         if last is not None and span.since > last.until + _SEGMENT_TIME_PRECISION:
@@ -119,10 +114,7 @@ class ExistingKeys:
     at: datetime | None = None
 
     def was_recreated(self, key: bytes, *, revision: int, at: datetime | None) -> bool:
-        """Return whether a key that was deleted at the given revision and time exists again.
-
-        The result is False if this set of keys predates the deletion.
-        """
+        """Return whether a deleted key exists again, or False if this set of keys predates the deletion."""
         is_newer = revision <= self.revision and (at is None or self.at is None or at <= self.at)
         return is_newer and hash(key) in self.keys
 
@@ -134,10 +126,9 @@ def _read_existing_keys(
     dependencies: LoggedObjectsDependencies,
     warn: Callable[[str], object],
 ) -> ExistingKeys:
-    """Return the current keys from a member, or else from the newest readable snapshot.
+    """Return the keys of a member or else the newest readable snapshot, if any.
 
-    `snapshots` must be ordered oldest first. An unreadable member or snapshot is reported to `warn`, and the result is
-    empty if none can be read. Errors that are not specific to one snapshot propagate.
+    `snapshots` must be ordered oldest first.
     """
     if members is not None:
         with ExitStack() as stack:
@@ -188,11 +179,7 @@ _SKIPPED = _LatestKeyState(0, exists=False)
 
 @dataclass(frozen=True)
 class LoggedObjects:
-    """Searches a cluster's change log and its base snapshots for Kubernetes objects.
-
-    The current keys are read from `members`, or else from the newest snapshot. Unreadable sources are reported to
-    `warn`. Any method can raise the errors of `read_segment`.
-    """
+    """Searches a cluster's change log and its base snapshots. Any method can raise the errors of `read_segment`."""
 
     log: ChangeLog
     catalog: Catalog
@@ -215,7 +202,6 @@ class LoggedObjects:
         return any(snapshot in span.bases(self._bases)[1:] for span in self._spans)
 
     def gaps(self, since: datetime) -> list[UnrecordedInterval]:
-        """Return the gaps in the log that ended after `since`, newest first."""
         gaps = [gap for gap in _find_gaps(self._spans, self._bases) if gap.until > since][::-1]
         return [
             *gaps[:_MAX_COMPARED_GAPS],
@@ -223,10 +209,7 @@ class LoggedObjects:
         ]
 
     def versions(self, selection: ObjectSelector, objects: ObjectHistory) -> Iterator[ObjectRevision]:
-        """Yield every recorded version of the selected objects, newest first.
-
-        `objects` selects the Kubernetes cluster and decrypts encrypted values.
-        """
+        """Yield every recorded version of the selected objects, newest first."""
         for change in self._changes(selection):
             version = _version(change)
             if (location := objects.parse_key(version.key)) is None:
@@ -334,7 +317,6 @@ class LoggedObjects:
         return read_key_hashes(snapshot, dependencies=self.dependencies)
 
     def _last_deletion(self, selection: ObjectSelector, *, before: int | None) -> ChangeEvent | None:
-        """Return the latest deletion of a selected object that was not recreated, below the revision `before`."""
         latest = self._latest
         latest.clear()
         deleted: dict[bytes, ChangeEvent] = {}
@@ -366,13 +348,11 @@ class LoggedObjects:
         return self._was_recreated(parse_record_key(deleted.record), revision=deleted.revision, at=deleted.at)
 
     def _was_recreated(self, key: bytes, *, revision: int, at: datetime | None) -> bool:
-        """Return whether a key exists again, although its last recorded change is a deletion."""
         return revision < self._complete_since_revision and self._existing_keys.was_recreated(
             key, revision=revision, at=at
         )
 
     def _update_deletion(self, deletion: ObjectDeletion, *, revision: int, at: datetime | None) -> ObjectDeletion:
-        """Update a deletion that was observed at the given revision and time with the object's current state."""
         state = self._latest.get(deletion.key)
         if state is not None and state.revision > revision:
             return replace(
@@ -395,7 +375,6 @@ class LoggedObjects:
         return _read_existing_keys(self.members, self._bases, dependencies=self.dependencies, warn=self.warn)
 
     def _changes(self, selection: ObjectSelector, *, since: datetime | None = None) -> Generator[ChangeEvent]:
-        """Yield each change to a possibly selected key once, newest first. Skip segments older than `since`."""
         lowest: int | None = None
         parts = [
             (span, segment)
@@ -416,7 +395,6 @@ class LoggedObjects:
                 lowest = min(lowest or segment.name.first, segment.name.first)
 
     def _read(self, segments: Sequence[Segment], selection: ObjectSelector) -> Iterator[list[ChangeEvent]]:
-        """Yield the possibly selected changes of each segment, prefetching small segments."""
         context = self.dependencies.context
         read = partial(read_segment, self.dependencies.archive, decoder=self.dependencies.decoder)
         for segment, future in read_ahead(segments, read, max_bytes=_PREFETCH_BYTES):
@@ -464,7 +442,6 @@ def _matching_changes(record: SegmentRecord, payload: bytes, selection: ObjectSe
 def open_logged(
     restore_point: RestorePoint, *, dependencies: RestorePointDependencies, history: HistoryRetention = DEFAULT_HISTORY
 ) -> Iterator[LoggedDatabase]:
-    """Yield the database of a restore point, opened for reading objects."""
     with (
         open_restore_point(restore_point, dependencies=dependencies, history=history) as built,
         boltdb.open_versions(built.path) as versions,
@@ -478,7 +455,6 @@ def _version(change: ChangeEvent) -> KeyVersion:
 
 
 def _is_relevant(key: bytes, selection: ObjectSelector) -> bool:
-    """Return whether a key matches the selection. Short-lived objects match only if they are selected by name."""
     location = ANY_PREFIX.parse_key(key)
     if location is None or not selection.may_match_parsed_key(location):
         return False

@@ -67,10 +67,9 @@ _LIST_THRESHOLD = 50
 
 
 def detect_recreated_pvc(stored: StoredObject, live: KubernetesObject, server: ObjectServer) -> ObjectBlocker | None:
-    """Return a warning if a PVC was recreated without its original volume, which is still available, or else None.
+    """Return a warning if a PVC was recreated without its original volume, which is still available.
 
-    A StatefulSet or an operator recreates a PVC as soon as the old PVC is deleted. Raises KubernetesError if a request
-    fails.
+    A StatefulSet or an operator recreates a PVC as soon as it is deleted.
     """
     if stored.builtin_kind != "PersistentVolumeClaim" or waits_for_volume(stored, live):
         return None
@@ -94,7 +93,6 @@ def detect_recreated_pvc(stored: StoredObject, live: KubernetesObject, server: O
 
 
 def _stateful_set(claim: StoredObject, resources: ApiResources, server: ObjectServer) -> tuple[str, int] | None:
-    """Return the name and replica count of the StatefulSet that uses a PVC, or None."""
     resource = resources.for_kind("apps", "StatefulSet")
     if resource is None:
         return None
@@ -123,10 +121,7 @@ class ObjectRestoreOptions:
 def plan_restore(
     matches: MatchedObjects, *, server: ObjectServer, options: ObjectRestoreOptions
 ) -> tuple[PlannedObject, ...]:
-    """Return the planned action for each object, in execution order.
-
-    Raises ApiUnreachable or ApiDenied if the API server cannot be queried.
-    """
+    """Return the planned action for each object, in execution order."""
     planner = _ObjectPlanner(server, options, server.resources(), matches)
     return tuple(planner.plan())
 
@@ -186,7 +181,6 @@ class _ObjectPlanner:
             yield planned
 
     def _with_prerequisites(self) -> Sequence[StoredObject]:
-        """Return the selected objects, plus any required namespaces and CRDs that are missing from the cluster."""
         objects = {stored.identity: stored for stored in self.matches.objects}
         prerequisites = {(stored.builtin_resource, stored.name): stored for stored in self.matches.prerequisites}
         for stored in self.matches.objects:
@@ -240,7 +234,6 @@ class _ObjectPlanner:
         return replace(planned, is_recreated=was_recreated)
 
     def _get_live(self, stored: StoredObject, resource: ApiResource) -> KubernetesObject | None:
-        """Return the live object, or None. If many objects of its kind are selected, one list request fetches all."""
         collection = resource, stored.namespace
         if collection not in self.listings:
             object_count = sum(
@@ -257,7 +250,6 @@ class _ObjectPlanner:
         return self.server.get(resource, stored.namespace, stored.name) if listing is None else listing.get(stored.name)
 
     def _plan_encrypted(self, stored: StoredObject, resource: ApiResource | None) -> PlannedObject:
-        """Plan an object that cannot be decrypted. It is rejected unless it exists and does not need to be reverted."""
         namespace_exists = not stored.namespace or self._namespace(stored.namespace) is not None
         if resource is not None and namespace_exists and not self._should_revert(stored):
             live = self._get_live(stored, resource)
@@ -274,7 +266,6 @@ class _ObjectPlanner:
         return PlannedObject(stored, ObjectAction.REFUSED, reason)
 
     def _plan_special_case(self, stored: StoredObject, resource: ApiResource | None) -> PlannedObject | None:
-        """Plan an object that is encrypted, recreated by a controller or not served. Return None for other objects."""
         if stored.encrypted:
             return self._plan_encrypted(stored, resource)
         if reason := reason_to_skip(stored, has_selector=self._has_selector):
@@ -343,7 +334,6 @@ class _ObjectPlanner:
         )
 
     def _create_if_allowed(self, stored: StoredObject, permission: RestoreApproval, reason: str) -> PlannedObject:
-        """Plan to create the object if the user has granted `permission`, or else mark it as needing approval."""
         if permission in self.options.allowed:
             return PlannedObject(stored, ObjectAction.CREATE, reason)
         return PlannedObject(stored, ObjectAction.ASK, reason, permission)
@@ -398,7 +388,6 @@ class _ObjectPlanner:
         return ""
 
     def _plan_service(self, stored: StoredObject) -> PlannedObject:
-        """Plan a missing Service, depending on whether its addresses are still available."""
         is_allowed = RestoreApproval.NEW_ADDRESSES in self.options.allowed
         if address_problem := self.addresses.unavailable_reason(stored):
             if not is_allowed:
@@ -466,7 +455,6 @@ class _ObjectPlanner:
     def _plan_incomparable(
         self, stored: StoredObject, live: KubernetesObject, resource: ApiResource, error: KubernetesError
     ) -> PlannedObject:
-        """Plan an object whose comparison failed. Errors that are not specific to the object are re-raised."""
         if isinstance(error, ResourceMissing):  # The object was deleted in the meantime.
             return self._plan_missing(stored)
         if isinstance(error, ResourceInvalid | ResourceConflict):

@@ -50,7 +50,6 @@ from etcd_dr.workflows.objects.write import NamespaceTracker, ObjectRestorer, Ob
 RECHECK_DELAY_SECONDS = 20.0
 _ROUND_SECONDS = 2.0
 _NO_PROGRESS_TIMEOUT_SECONDS = 90.0
-"""How long to keep retrying the remaining objects when no object makes progress."""
 _MAX_TIMEOUTS = 3
 _LIST_THRESHOLD = 10
 _MAX_REPLANS = 3
@@ -83,11 +82,7 @@ def _webhooks_for(resource: ApiResource, server: ObjectServer) -> tuple[str, ...
 
 @dataclass(frozen=True, slots=True)
 class ObjectRestorePorts:
-    """The dependencies and concurrency settings of an object restore.
-
-    `report_progress` receives each new reason for waiting, and a summary if the restore is interrupted. Up to
-    `concurrency` objects are written at a time. If no write finishes for `slow_seconds`, additional writes start.
-    """
+    """The dependencies and concurrency settings of an object restore. See `CallPool` for `slow_seconds`."""
 
     server: ObjectServer
     pause: Pause
@@ -137,7 +132,6 @@ class _ObjectRestoreRun:
         self._reported: set[str] = set()
 
     def execute(self) -> None:
-        """Restore all objects, and retry blocked objects for as long as the restore makes progress."""
         clock = self.ports.context.clock
         self._run_round(self.plan)
         self._deadline = clock.monotonic() + _NO_PROGRESS_TIMEOUT_SECONDS
@@ -171,7 +165,6 @@ class _ObjectRestoreRun:
         return self.restorer.restore(self._planned[identity])
 
     def _run_round(self, plan: Iterable[PlannedObject]) -> None:
-        """Try each object once."""
         unfinished: set[ObjectIdentity] = set()
         for wave in split_into_waves(plan):
             for planned in wave:
@@ -211,10 +204,6 @@ class _ObjectRestoreRun:
         return earlier is None
 
     def _wait_for_call(self) -> None:
-        """Wait briefly for a call to finish, and process its outcome.
-
-        Raises Cancelled on cancellation, and ApiUnreachable if the API server is down.
-        """
         self._handle_completion(self.calls.wait())
         self.ports.context.raise_if_cancelled()
 
@@ -242,7 +231,6 @@ class _ObjectRestoreRun:
             raise completed.error
 
     def _record_result(self, result: ObjectRestoreResult) -> None:
-        """Record an object's final result. This counts as progress, so it extends the retry deadline."""
         identity = result.planned.identity
         self.results[identity] = result
         self._deadline = self.ports.context.clock.monotonic() + _NO_PROGRESS_TIMEOUT_SECONDS
@@ -296,7 +284,6 @@ def recheck_created(results: Iterable[ObjectRestoreResult], *, server: ObjectSer
 def _make_lookup(
     server: ObjectServer, resource: ApiResource, namespace: str, *, use_list: bool
 ) -> Callable[[str], KubernetesObject | None]:
-    """Return a function that gets a live object by name. With `use_list`, one list request prefetches all objects."""
     if use_list:
         with suppress(KubernetesError):  # A user without `list` permission may still have `get` permission.
             listed = {live["metadata"]["name"]: live for live in server.list(resource, namespace, only_metadata=True)}
@@ -320,8 +307,6 @@ def _recheck(result: ObjectRestoreResult, find: Callable[[str], KubernetesObject
 
 @dataclass(frozen=True, slots=True)
 class ExecutedRestore:
-    """The results of a restore and its final plan, which includes any entries that were planned again."""
-
     plan: tuple[PlannedObject, ...]
     results: tuple[ObjectRestoreResult, ...]
 
@@ -367,10 +352,6 @@ def restore_and_verify(
     ports: ObjectRestorePorts,
     confirm: Callable[[Sequence[PlannedObject]], bool],
 ) -> ExecutedRestore:
-    """Execute a confirmed draft, wait briefly, and check that the created objects still exist.
-
-    See `execute_confirmed_plan` for `confirm`, and `restore_objects` for the errors.
-    """
     clock = ports.context.clock
     started = ports.context.clock.monotonic()
     write = partial(restore_objects, ports=ports)

@@ -39,7 +39,6 @@ class ServiceAddresses:
 
     @cached_property
     def _services(self) -> dict[str, KubernetesObject]:
-        """The specs of all live Services by NAMESPACE/NAME, or an empty dictionary if listing is forbidden."""
         listed = self._list_if_allowed(self._resource)
         return {
             f"{service['metadata'].get('namespace')}/{service['metadata']['name']}": service["spec"]
@@ -69,7 +68,6 @@ class ServiceAddresses:
         )
 
     def _out_of_range_reason(self, address: str) -> str:
-        """Return a message if an address is known to be outside the ranges of its IP family, or an empty string."""
         ranges = [network for network in self._ranges if network.version == ip_address(address).version]
         if ranges and not any(ip_address(address) in network for network in ranges):
             return f"address {address} is outside this cluster's Service ranges ({', '.join(map(str, ranges))})"
@@ -79,7 +77,6 @@ class ServiceAddresses:
         return ""
 
     def unavailable_reason(self, stored: StoredObject) -> str:
-        """Return a message if one of a Service's addresses is in use or out of range, or an empty string."""
         # The old Service can still exist while its namespace is terminating.
         service_name = f"{stored.namespace}/{stored.name}"
         addresses = dict.fromkeys((stored.body.text(SPEC, CLUSTER_IP), *stored.body.texts(SPEC, CLUSTER_IPS)))
@@ -99,7 +96,6 @@ class ServiceAddresses:
         return next(reasons, "")
 
     def dry_run_error(self, stored: StoredObject, *, namespace_exists: bool) -> str:
-        """Create a Service in a dry run, and return the error message about its addresses or an empty string."""
         if self._resource is None:
             return ""
         sent = (
@@ -118,10 +114,7 @@ class ServiceAddresses:
 
 
 def _may_be_in_range(address: str, first: str) -> bool:
-    """Return whether `address` could be in the range whose first usable address is `first`.
-
-    A range is aligned to its size, so its start gives an upper bound for the size.
-    """
+    """A range is aligned to its size, so its first address gives an upper bound for the size."""
     candidate = ip_address(address)
     first_address = ip_address(first)
     range_start = int(first_address) - 1

@@ -44,13 +44,10 @@ from etcd_dr.workflows.objects.find import (
 from etcd_dr.workflows.transfer import read_plain, receive_stream
 
 MAX_SEARCHED_SNAPSHOTS = 10
-"""The maximum number of stored snapshots to search before giving up."""
 _HISTORY_SECONDS = 60.0
 
 
 class StoredSnapshotDependencies(Protocol):
-    """Dependencies for opening a snapshot from the store."""
-
     @property
     def archive(self) -> Archive: ...
 
@@ -62,8 +59,6 @@ class StoredSnapshotDependencies(Protocol):
 
 
 class LiveSnapshotDependencies(Protocol):
-    """Dependencies for reading a temporary snapshot from a running member."""
-
     @property
     def connector(self) -> EtcdConnector: ...
 
@@ -79,25 +74,19 @@ class LiveSnapshotDependencies(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class OpenDatabase:
-    """An open database with its display name and, if known, the time of the snapshot."""
-
     versions: DatabaseHistory
     name: str
     taken_at: datetime | None = None
 
     @property
     def headline(self) -> str:
-        """A one-line description of the database for text output."""
         taken = f", taken {format_timestamp(self.taken_at)}" if self.taken_at else ""
         return escape_unprintable(f"{self.name}{taken}, revision {self.versions.revision}")
 
 
 @contextmanager
 def open_examined(path: Path, *, name: str, taken_at: datetime | None, context: Context) -> Iterator[OpenDatabase]:
-    """Check an unverified database file and open it. Raises SnapshotDamaged if the file is damaged.
-
-    The check is required because a damaged file can contain page cycles.
-    """
+    """Check a database before opening it, because a damaged file can contain page cycles. Raises SnapshotDamaged."""
     examination = boltdb.examine(path, live_keys=False, stop=context.raise_if_cancelled)
     if not examination.is_intact:
         first = next(iter(examination.errors), None)
@@ -119,7 +108,6 @@ def open_examined(path: Path, *, name: str, taken_at: datetime | None, context: 
 
 @contextmanager
 def open_file(path: Path, *, dependencies: UnwrapDependencies) -> Iterator[OpenDatabase]:
-    """Open a database file that may be compressed, encrypted or archived. See `unwrap_file` for the errors."""
 
     with unwrap_file(path, name=str(path), dependencies=dependencies) as plain:
         taken_at = plain.name.taken_at or plain.changed_at
@@ -129,10 +117,6 @@ def open_file(path: Path, *, dependencies: UnwrapDependencies) -> Iterator[OpenD
 
 @contextmanager
 def open_stored(snapshot: Snapshot, *, dependencies: StoredSnapshotDependencies) -> Iterator[OpenDatabase]:
-    """Download a stored snapshot to scratch space and open it.
-
-    Raises SnapshotDamaged, StoreError, IdentityMissing, DecryptionFailed or LocalStorageFull.
-    """
 
     manifest = snapshot.manifest
     with dependencies.scratch.create(expected_bytes=manifest.database.size_bytes) as plain:
@@ -149,7 +133,6 @@ def open_stored(snapshot: Snapshot, *, dependencies: StoredSnapshotDependencies)
 
 @contextmanager
 def open_live_snapshot(dependencies: LiveSnapshotDependencies) -> Iterator[OpenDatabase]:
-    """Take a temporary snapshot from a member and open it. Raises NoUsableMember if every member fails."""
 
     context = dependencies.context
     connector = dependencies.connector
@@ -207,14 +190,9 @@ class HistoryWindow:
         return cls(source or database.name, database.versions, database.versions, database.taken_at, from_argument)
 
     def objects(self, choice: ClusterChoice) -> ObjectHistory:
-        """Return the object history of the selected Kubernetes cluster.
-
-        Raises UsageError if the choice is ambiguous.
-        """
         return choice.history(self.history) if self.file is None else choice.database(self.file)
 
     def objects_per_cluster(self, choice: ClusterChoice) -> Sequence[ObjectHistory]:
-        """Return the object history of the selected Kubernetes cluster, or of every cluster if none is selected."""
         return choice.histories(self.history) if self.file is None else choice.databases(self.file)
 
 
@@ -251,9 +229,9 @@ class ObjectSources:
 def member_windows(
     members: HistoryConnector | None, *, dependencies: LiveSnapshotDependencies, warn: Callable[[str], object]
 ) -> Iterator[HistoryWindow]:
-    """Yield the history of one member, falling back to a temporary snapshot. Yield nothing if both fail.
+    """Yield the history of one member or else a temporary snapshot.
 
-    `members` is None if the members are reachable only through Talos. Failures are reported to `warn`.
+    `members` is None if only Talos can reach the members.
     """
     with ExitStack() as stack:
         window = (
@@ -278,10 +256,9 @@ def open_live_window(
     warn: Callable[[str], object],
     deadline: float = _HISTORY_SECONDS,
 ) -> HistoryWindow | None:
-    """Return the history of the first member that responds, or None if no member does.
+    """Return the history of the first member that responds.
 
-    `stack` takes ownership of the connection, and failures are reported to `warn`. `deadline` is the timeout of each
-    request in seconds.
+    `stack` owns the connection. `deadline` is the timeout of each request in seconds.
     """
     for endpoint in members.endpoints:
         with ExitStack() as attempt:
@@ -381,7 +358,6 @@ def _find_as_of(history: ObjectHistory, selection: ObjectSelector, revision: int
 
 
 def _history_command(selection: ObjectSelector, choice: ClusterChoice) -> str:
-    """Return the `objects history` command for a selection, with a placeholder if no object was specified."""
     names = [f"{kind}/{name}" for kind, name in selection.names[:1]] or ["KIND/NAME"]
     namespace_flags = [word for namespace in selection.namespaces for word in ("-n", namespace)]
     prefix = ["--etcd-prefix", choice.prefix] if choice.prefix is not None else []

@@ -67,11 +67,10 @@ class MemberWal:
 
     @cached_property
     def steps(self) -> list[tuple[int, WalOperation]]:
-        """All requests that affect keys, each with its Raft index. Raises OSError if a file cannot be read."""
+        """All requests that affect keys, each with its Raft index."""
         return self._read(self._entries)
 
     def steps_after(self, index: int) -> list[tuple[int, WalOperation]]:
-        """Read only the requests after a Raft index. Raises OSError if a file cannot be read."""
         return self._read(self._entries[bisect_right(self._entries, index, key=itemgetter(0)) :])
 
     def _read(self, entries: Sequence[_EntryLocation]) -> list[tuple[int, WalOperation]]:
@@ -89,12 +88,10 @@ class MemberWal:
         return steps
 
     def value(self, put: WalPut) -> bytes:
-        """Read the value of a put request from the WAL. Raises OSError if the file cannot be read."""
         number, offset = divmod(put.value_offset, 1 << _OFFSET_BITS)
         return os.pread(self._files[number], put.size_bytes, offset) if put.size_bytes else b""
 
     def add_file(self, log_file: ParsedWalFile, *, number: int) -> None:
-        """Append the entries of the next WAL file."""
         if not self.first:
             self.is_complete = not log_file.is_restored
         for index, start, end in log_file.entries:
@@ -111,7 +108,7 @@ class MemberWal:
 
 
 def _read_range(file: int, start: int, end: int) -> bytes:
-    """Read the bytes between two file offsets. This needs a loop, because one `pread` call returns at most 2 GB."""
+    """Read in a loop, because one `pread` call returns at most 2 GB."""
     buffer = bytearray()
     while start + len(buffer) < end and (chunk := os.pread(file, end - start - len(buffer), start + len(buffer))):
         buffer += chunk
@@ -119,18 +116,14 @@ def _read_range(file: int, start: int, end: int) -> bytes:
 
 
 def list_wal_files(directory: Path) -> list[Path]:
-    """Return the WAL files in a directory, oldest first. Raises OSError if the directory cannot be listed."""
     return sorted(path for path in directory.iterdir() if _WAL_FILE_NAME.fullmatch(path.name))
 
 
 @contextmanager
 def open_wal(directory: Path, *, stop: Callable[[], object]) -> Iterator[MemberWal]:
-    """Open the WAL in a directory for the duration of the context.
+    """Open the WAL files and keep them open, so that they stay readable if etcd deletes them.
 
-    The files are not memory-mapped, because etcd truncates a file when it starts the next one. They are kept open, so
-    that they stay readable if etcd deletes them.
-
-    Raises OSError if a file cannot be read. Exceptions from `stop` propagate.
+    The files are not memory-mapped, because etcd truncates a file when it starts the next one.
     """
     with ExitStack() as stack:
         files = _open_wal_files(directory, stack)
@@ -220,7 +213,6 @@ class WalHistory:
 
     @cached_property
     def compact_revision(self) -> int:
-        """The oldest revision whose state is known."""
         if self._database is None:
             return 0 if self._log.is_complete else self._newer.start_revision
         if self._older.changes:
@@ -247,7 +239,6 @@ class WalHistory:
         return [step for index, step in self._log.steps_after(applied) if index <= self._log.commit]
 
     def _replay_compacted(self, database: FileVersions, applied: int) -> WalReplayResult:
-        """Replay the WAL and return the changes up to the database's compaction revision."""
         steps = [step for index, step in self._log.steps if index <= applied]
         if not steps or database.compact_revision <= 0:
             return WalReplayResult()
@@ -285,7 +276,6 @@ class WalHistory:
             yield from (pair for pair in self._database.live() if pair[0] not in changed_keys)
 
     def keys(self) -> Iterator[bytes]:
-        """Return an iterator over the live keys."""
         return (key for key, _ in self.live())
 
     def versions_at(self, wanted: Mapping[bytes, int]) -> dict[bytes, KeyVersion]:
@@ -349,7 +339,6 @@ class WalHistory:
 
 
 def _initial_key_states(database: FileVersions, steps: Sequence[WalOperation]) -> dict[bytes, LiveKeyState | None]:
-    """Return the database's state of each key that is needed to replay `steps`."""
     if not steps:
         return {}
     operations = [operation for step in steps for operation in flatten_operations(step)]
@@ -375,7 +364,6 @@ def _initial_key_states(database: FileVersions, steps: Sequence[WalOperation]) -
 
 
 def _last_change(changes: list[KeyChange] | tuple[()], revision: int) -> KeyChange | None:
-    """Return the last change at or before a revision, or None."""
     index = bisect_right(changes, revision, key=attrgetter("revision"))
     return changes[index - 1] if index else None
 
@@ -392,7 +380,6 @@ def _revisions_by_value(database: FileVersions, since: int) -> StoredRevisions:
 
 
 def _encode_key_value(version: KeyVersion, life: LiveKeyState) -> bytes:
-    """Encode a key version as an mvccpb.KeyValue message, which is etcd's storage format."""
     numbers = ((2, version.create_revision), (3, version.revision), (4, version.version))
     record = encode_field(1, version.key)
     record += b"".join(encode_field(number, value) for number, value in numbers if value)

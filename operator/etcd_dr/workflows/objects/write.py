@@ -90,7 +90,6 @@ class ObjectWriter:
     uids: dict[str, str] = field(default_factory=dict)
     """Maps the stored UID of each existing object to its live UID."""
     created: dict[ObjectIdentity, str] = field(default_factory=dict)
-    """The UIDs of the objects that this writer created."""
     _unconfirmed_creates: dict[ObjectIdentity, str] = field(default_factory=dict)
     """The field manager used in each create request that got no response but may have succeeded."""
     _missing_owners: set[str] = field(default_factory=set)
@@ -145,7 +144,6 @@ class ObjectWriter:
         return self.complete(replace(planned, reason=detail), created, resource)
 
     def dry_run_create(self, stored: StoredObject, resource: ApiResource) -> None:
-        """Create an object in a dry run. Raises KubernetesError if the server rejects it."""
         self.server.create(resource, stored.namespace, self._encode_for_create(stored, resource, ()), dry_run=True)
 
     def _encode_for_create(self, stored: StoredObject, resource: ApiResource, owners: Container[str]) -> bytes:
@@ -185,7 +183,6 @@ class ObjectWriter:
         )
 
     def revert(self, planned: PlannedObject, live: KubernetesObject, resource: ApiResource) -> ObjectRestoreResult:
-        """Revert a live object to its stored state, deleting and recreating it if the plan requires that."""
         stored = planned.stored
         if planned.replaced_uid:
             # The existing Service still holds the addresses, so the dry run must not request them.
@@ -230,7 +227,6 @@ class ObjectWriter:
         return ObjectBlocker()
 
     def merge_service_account(self, stored: StoredObject, resource: ApiResource) -> None:
-        """Restore the image pull secrets, labels and annotations of a namespace's `default` ServiceAccount."""
         secrets = [
             {"name": part.text(ObjectField(1, "name"))}
             for part in stored.body.parts(ObjectField(3, "imagePullSecrets"))
@@ -240,10 +236,7 @@ class ObjectWriter:
             self.server.merge(resource, stored.namespace, stored.name, change)
 
     def _owner_exists(self, owner: OwnerReference, stored: StoredObject) -> bool:
-        """Return whether an owner exists, under any UID.
-
-        A terminating owner counts as missing, because the restored object would be garbage collected with it.
-        """
+        """A terminating owner counts as missing, because the restored object would be garbage collected with it."""
         if owner.uid in self.uids or owner.uid in self._missing_owners:
             return owner.uid in self.uids
         resource = self.resources.for_kind(owner.group, owner.kind)
@@ -307,25 +300,15 @@ class ObjectWriter:
 
 
 def _fields_by_manager(managers: Sequence[ManagedFieldsEntry]) -> dict[tuple[Any, ...], Any]:
-    """Return the fields that each manager owns, without timestamps."""
     return {field_manager_key(entry): (entry.get("apiVersion"), entry.get("fieldsV1")) for entry in managers}
 
 
 def _choose_field_manager(managers: Sequence[ManagedFieldsEntry]) -> str:
-    """Return the field manager name to use in a create request.
-
-    This is the original manager if a single manager set all fields with ordinary updates, as `kubectl create` does.
-    Otherwise, it is etcd-dr's own manager name.
-    """
     has_single_manager = len(managers) == 1 and field_manager_key(managers[0])[1:] == ("Update", None)
     return str((managers[0].get("manager") if has_single_manager else None) or FIELD_MANAGER)
 
 
 def find_deletion_blocker(live: KubernetesObject, resource: ApiResource, server: ObjectServer) -> ObjectBlocker:
-    """Return the reason that an object is still terminating, with a hint.
-
-    For a CRD, the reason describes the first custom resource that has finalizers.
-    """
     if resource.plural != CRD_RESOURCE:
         return diagnose_stuck_deletion(live, resource)
     blocked: list[KubernetesObject] = []
@@ -390,7 +373,6 @@ class ObjectRestorer:
             return self._handle_error(planned, error)
 
     def _try(self, planned: PlannedObject, *, is_new: bool) -> ObjectRestoreResult:
-        """Make one attempt to create the object or handle the existing object. Raises KubernetesError on failure."""
         stored = planned.stored
         resource = self.writer.resource_of(stored)
         if resource is None:
@@ -449,7 +431,6 @@ class ObjectRestorer:
     def _handle_existing(
         self, planned: PlannedObject, live: KubernetesObject, resource: ApiResource
     ) -> ObjectRestoreResult:
-        """Handle an object that already exists, and revert it if the plan requires that."""
         stored = planned.stored
         writer = self.writer
         uid = str(live["metadata"]["uid"])
@@ -499,7 +480,6 @@ class ObjectRestorer:
         )
 
     def _unconfirmed_changes(self, planned: PlannedObject, live: KubernetesObject, resource: ApiResource) -> str:
-        """Describe the changes that a revert would make but the user has not confirmed, or return an empty string."""
         if planned.compared_version in ("", live["metadata"]["resourceVersion"]):
             return ""
         try:
@@ -538,10 +518,6 @@ class ObjectRestorer:
         )
 
     def _handle_error(self, planned: PlannedObject, error: KubernetesError) -> ObjectRestoreResult:
-        """Return a failed result for a permanent error.
-
-        Raises RestoreBlocked for a temporary error, and re-raises the error if the API server is down.
-        """
         message = error.message
         if isinstance(error, ApiSlow):
             raise RestoreBlocked(message, SLOW_SERVER_HINT, is_slow=True) from error
@@ -575,7 +551,6 @@ class NamespaceTracker:
     _locks: defaultdict[str, Lock] = field(default_factory=lambda: defaultdict(Lock))
 
     def clear_blocked(self) -> None:
-        """Clear the cached state of blocked namespaces, so that they are checked again."""
         self._blocked.clear()
 
     def require_ready(self, name: str) -> None:
@@ -592,7 +567,6 @@ class NamespaceTracker:
             raise RestoreBlocked(*blocker)
 
     def _mark_blocked(self, name: str, cause: str, *, detail: str = "", next_step: str = "") -> None:
-        """Record why a namespace does not accept objects. Only the first blocked object reports `detail`."""
         self._short_causes[name] = cause
         self._blocked[name] = ObjectBlocker(f"{cause}: {detail}" if detail else cause, next_step)
 

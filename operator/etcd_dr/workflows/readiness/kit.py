@@ -1,9 +1,7 @@
 """Creates a break-glass kit and checks whether it is sufficient for a recovery.
 
-The checks exercise the same dependencies as a recovery, but leave the cluster and its snapshots unchanged. A failure is
-reported as a check result with a hint, and only the checks that depend on it are skipped.
-
-The key check decrypts only the first bytes of a snapshot. Use `verify_snapshot` to verify all of the data.
+The checks leave the cluster and its snapshots unchanged. A failure skips only the checks that depend on it. The key
+check decrypts only the first bytes of a snapshot.
 """
 
 from __future__ import annotations
@@ -80,12 +78,9 @@ def create_kit(
     program: PackedProgram | None = None,
     script: bytes = b"",
 ) -> tuple[Path, ...]:
-    """Write a break-glass kit to `directory` and return the paths of its files.
+    """Write a break-glass kit to `directory`, which must be empty.
 
-    `program` is the etcd-dr release archive to include, if any. `script` is the standalone point-in-time recovery
-    script, which is empty if changes are not recorded.
-
-    Raises UsageError if the directory is not empty, and FileUnreadable or LocalStorageFull if a file operation fails.
+    `script` is the standalone point-in-time recovery script, which is empty if changes are not recorded.
     """
     check_new_directory(directory)
     facts = replace(facts, archive=program.archive if program is not None else None)
@@ -130,10 +125,7 @@ class _StopDecoding(Exception):
 
 
 def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decoder]) -> EtcdDrError | None:
-    """Decode the start of a snapshot, and return the error or None on success.
-
-    An error from the `decoder` factory is also returned instead of raised.
-    """
+    """Decode the start of a snapshot, and return any error, including an error from the `decoder` factory."""
     store = archive.store
     key = archive.layout.data(snapshot.id)
 
@@ -163,7 +155,6 @@ def try_key(snapshot: Snapshot, archive: Archive, *, decoder: Callable[[], Decod
 
 
 def check_files(directory: Path, needed: Sequence[tuple[str, Path]]) -> Iterator[KitCheck]:
-    """Verify the kit's checksums, and check that the files referenced in its configuration are readable."""
     yield _check_checksums(directory)
     missing = [f"{path} ({key})" for key, path in needed if not _can_read(path)]
     if missing:
@@ -240,7 +231,6 @@ class KitPorts:
 
 
 def check_kit(directory: Path, *, ports: KitPorts) -> Iterator[KitCheck]:
-    """Yield the results of checking the store, the etcd binaries and the nodes. Raises Cancelled."""
     newest = None
     try:
         catalog = read_catalog(ports.archive, with_recoveries=True)
@@ -335,10 +325,6 @@ def _check_log(
     *,
     ports: KitPorts,
 ) -> Iterator[KitCheck]:
-    """Report the point-in-time recovery window and check that the newest change log segment is readable.
-
-    Yields nothing if changes are not recorded.
-    """
     if isinstance(log, EtcdDrError):
         detail = f"cannot list the change log, so a recovery would restore only the newest snapshot: {log}"
         yield warning_check("log of changes", detail, log.next_step)
@@ -399,7 +385,6 @@ def _check_recovery_lock(archive: Archive) -> Iterator[KitCheck]:
 
 
 def _read_metadata(directory: Path, key: str) -> Any:
-    """Return a value from kit.json, or None if the key is missing or the file is unreadable."""
     try:
         return json.loads(_read_start(directory / FACTS_NAME))[key]
     except (OSError, ValueError, KeyError, TypeError):
@@ -407,10 +392,6 @@ def _read_metadata(directory: Path, key: str) -> Any:
 
 
 def _check_binaries(newest: Snapshot | None, ports: KitPorts, *, is_in_kit: bool) -> Iterator[KitCheck]:
-    """Check that the etcd binaries are available on this machine.
-
-    If the kit's archive includes the binaries (`is_in_kit`), a missing restore tool is only a warning.
-    """
     server = EtcdVersion.parse(newest.summary.etcd_version or "") if newest else None
     version_note = f"for etcd {server}" if server else "(the cluster's etcd version is unknown)"
     unpack_hint = (
@@ -431,7 +412,6 @@ _ADD_ARCHIVE_HINT = hint(
 
 
 def _check_archive(directory: Path, newest: Snapshot | None, ports: KitPorts) -> KitCheck:
-    """Check that the etcd-dr archive in the kit can be unpacked and run."""
     try:
         metadata = _read_metadata(directory, "archive")
         archive = KitArchive(Path(metadata["name"]).name, (), int(metadata["unpacked_bytes"]))
@@ -464,7 +444,6 @@ def _verify_checksum(file: Path) -> None:
 
 
 def _check_compatibility(program: StartedProgram, newest: Snapshot | None) -> KitCheck:
-    """Check that the etcd-dr release in the kit can restore the newest verified snapshot."""
     summary = f"etcd-dr {program.version} runs on this machine"
     if newest is None:
         return passed_check("archive", summary)

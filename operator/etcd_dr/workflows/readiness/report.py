@@ -43,7 +43,6 @@ EntryT = TypeVar("EntryT")
 
 
 def read_month(archive: Archive, month: Month) -> MonthFacts:
-    """Read the data for a report on the current month or a past month. Raises StoreError."""
     now = archive.context.clock.now()
     marker, _ = try_read_marker(archive)
     ledger = read_ledger(archive)
@@ -93,10 +92,8 @@ def _deletions_recorded_since(catalog: Catalog, removals: Iterable[ListedRemoval
 
 @dataclass(slots=True)
 class _MonthSelector:
-    """Selects the snapshot folders to read for a monthly report.
-
-    The selection includes the month's snapshots, `neighbors` snapshots on each side, and the snapshots used by the
-    month's drills and by the last few earlier drills.
+    """Selects the month's snapshots, `neighbors` snapshots on each side, and the snapshots of this month's and the last
+    few earlier drills.
     """
 
     month: Month
@@ -114,10 +111,7 @@ class _MonthSelector:
         return [folder for folder in committed if folder.snapshot_id in chosen]
 
     def select_with_neighbors(self, times: Sequence[datetime], entries: Sequence[EntryT]) -> Sequence[EntryT]:
-        """Return the month's entries and their neighbors.
-
-        `times` contains the entries' timestamps and must be sorted.
-        """
+        """Return the month's entries and their neighbors. `times` must be sorted."""
         start, end = self._month_bounds(times)
         return entries[max(0, start - self.neighbors) : end + self.neighbors]
 
@@ -141,10 +135,7 @@ def _list_drills(folder: SnapshotFolder) -> Iterator[tuple[VerificationName, Sto
 def _read_drills(
     archive: Archive, month: Month, catalog: Catalog, folders: Iterable[SnapshotFolder]
 ) -> Iterator[tuple[str, Verification]]:
-    """Yield the snapshot ID and result of every drill in the month.
-
-    The catalog contains only the latest drill of each snapshot, so earlier drills are read from the store.
-    """
+    """Read the month's drills from the store, because the catalog has only the latest drill of each snapshot."""
     snapshots = {snapshot.id: snapshot for snapshot in catalog.snapshots}
     for folder in folders:
         if (snapshot := snapshots.get(folder.snapshot_id)) is None:
@@ -178,7 +169,6 @@ def _read_drill(archive: Archive, stored: StoreEntry, snapshot: Snapshot) -> lis
 def _unreadable_removals(
     listed: Iterable[ListedRemoval], readable: Iterable[CheckedRemoval]
 ) -> Iterator[UnreadableEntry]:
-    """Yield an entry for each removal record that was listed but could not be read."""
     readable_ids = {removal.removed.id for removal in readable}
     for removal in listed:
         if str(removal.snapshot_id) not in readable_ids:
@@ -196,12 +186,9 @@ def write_report(
     sink: FileSink,
     overwrite: bool,
 ) -> tuple[Path, ...]:
-    """Write the files of a report and their detached signatures, and return the paths.
+    """Write the report files and any detached signatures. `bodies` is keyed by file suffix.
 
-    `bodies` maps each file suffix to its content. If `signatures` is None, the files are not signed.
-
-    Raises FileExists before writing anything if a file exists and `overwrite` is not set. Also raises LocalStorageFull,
-    FileUnreadable or a signing error.
+    Raises FileExists before writing anything if a file exists and `overwrite` is not set.
     """
     files = {f"{name}{suffix}": body for suffix, body in bodies.items()}
     if signatures is not None:

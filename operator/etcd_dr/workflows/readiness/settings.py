@@ -1,7 +1,6 @@
-"""Derives the settings for evaluating a cluster's snapshots, drills and objectives from its configuration and store.
+"""Derives the settings for evaluating a cluster's snapshots, drills and objectives.
 
-The commands and the operator share these functions so that their results agree. The evaluation itself is in
-`domain/snapshots/evaluation.py` and `domain/readiness/objectives.py`.
+The commands and the operator share these functions so that their results agree.
 """
 
 from __future__ import annotations
@@ -34,13 +33,11 @@ _UNKNOWN_POLICY = RetentionPolicy(keep_last=1)
 
 
 def drill_schedule(target: Target, *, cluster: str) -> CronSchedule | None:
-    """Return the operator's drill schedule, or None if drills are not scheduled."""
     drill = target.drill
     return None if drill.cron is None else CronSchedule(drill.cron, drill.time_zone, f"{cluster}/drill")
 
 
 def schedule_interval(target: Target, *, now: datetime) -> timedelta | None:
-    """Return the longest time between two scheduled snapshots, or None if there is no schedule."""
     return target.schedule.for_cluster(target.name or "").longest_gap(now) if target.schedule is not None else None
 
 
@@ -72,7 +69,6 @@ class ClusterStoreState:
 
     @property
     def next_start_at(self) -> datetime | None:
-        """The time when the next snapshot is due according to the schedule or the estimated interval, if known."""
         last = self.catalog.last_taken_at(now=self.now)
         interval = self.interval
         if self.target.schedule is not None:
@@ -106,7 +102,6 @@ class ClusterStoreState:
 
 
 def read_store(target: Target, archive: Archive, *, with_recoveries: bool = False) -> ClusterStoreState:
-    """Read a cluster's catalog, marker, ledger and change log. Raises StoreError."""
     catalog = read_catalog(archive, with_recoveries=with_recoveries)
     marker, failure = try_read_marker(archive)
     ledger = read_ledger(archive) if target.watch is not None else None
@@ -133,10 +128,7 @@ def lifecycle_problems(target: Target, archive: Archive, catalog: Catalog) -> tu
 
 
 def drill_max_age(target: Target, *, now: datetime) -> timedelta | None:
-    """Return the maximum age of the last successful drill, or None if there is no limit.
-
-    If drills are scheduled, the default is twice the schedule's interval, which tolerates one failed drill.
-    """
+    """Default to twice the drill interval, which tolerates one failed drill. None means no limit."""
     schedule = drill_schedule(target, cluster=target.name or "")
     return target.drill.max_age or (2 * schedule.longest_gap(now) if schedule is not None else None)
 
@@ -196,7 +188,6 @@ def read_change_log_status(
 
 
 def objectives_of(target: Target) -> Objectives:
-    """Return the cluster's configured recovery objectives (RPO and RTO)."""
     return Objectives(**dict(target.objectives))
 
 

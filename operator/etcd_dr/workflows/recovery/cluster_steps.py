@@ -141,11 +141,9 @@ def _format_member(member: Member) -> str:
 def _query_members(
     step: steps.AwaitMembersStep, execution: RecoveryExecution, *, on_denied: Callable[[str], None]
 ) -> tuple[Sequence[Member] | None, Mapping[str, MemberStatus | str]]:
-    """Return the member list and the status of the member at each of the step's addresses.
+    """Return the member list, or None if the first address fails, and each member's status or problem.
 
-    The list is read from the first address, and is None if that fails. A member that is not serving has a problem
-    description instead of a status. `on_denied` is called with each address that denies access. Raises NodeFault if a
-    member has failed permanently.
+    Raises NodeFault if a member has failed permanently.
     """
 
     def list_members() -> Sequence[Member] | None:
@@ -228,7 +226,6 @@ class _TalosLearnerPromoter:
         self._endpoint = next((url for url in endpoints if url_host_port(url)[0] == host), None)
 
     def check(self, learners: Sequence[Member], *, running: Container[int]) -> None:
-        """Promote the running learners. Raises NodeFault if a member has been a learner for too long."""
         now = self._execution.ports.context.clock.monotonic()
         self._learner_since = {member.id: self._learner_since.get(member.id, now) for member in learners}
         for member in learners:
@@ -238,7 +235,6 @@ class _TalosLearnerPromoter:
                 self._promote(member, self._endpoint)
 
     def _promote(self, learner: Member, endpoint: str) -> None:
-        """Try to promote the learner. After a non-retryable error, leave all further promotions to Talos."""
         execution = self._execution
         try:
             with execution.admin(endpoint) as admin:
@@ -268,7 +264,6 @@ def _stuck_learner_error(member: Member, step: steps.TalosAwaitMembers, executio
 
 
 def _wipe_hint(name: str, execution: RecoveryExecution, *, reference_node: str) -> str:
-    """Return a hint for wiping a node, based on the partition layout of `reference_node`."""
     try:
         talos = inspect_talos_node(execution, reference_node)
     except EtcdError:
@@ -306,7 +301,7 @@ def _wrong_endpoint_error(endpoint: str, message: str) -> VerificationFailed:
 
 
 def check_single_cluster(statuses: Mapping[str, MemberStatus]) -> None:
-    """Raise `NotYet` unless the members are distinct voters of one cluster and agree on a leader."""
+    """Raise `ConditionNotMet` unless the members are distinct voters of one cluster and agree on a leader."""
     leaders = {status.leader_id for status in statuses.values()}
     learners = [address for address, status in statuses.items() if status.is_learner]
     if len({status.cluster_id for status in statuses.values()}) != 1:
@@ -327,10 +322,7 @@ def _check_member_list(
     awaited: Sequence[Member],
     serving: Mapping[str, MemberStatus],
 ) -> None:
-    """Raise `NotYet` if the serving members do not match the member list.
-
-    On Talos, the step may cover only the joining node, so the other listed members are not required to respond.
-    """
+    """On Talos, the step may cover only the joining node, so other listed members need not respond."""
     responding_ids = {status.member_id for status in serving.values()}
     listed_ids = {member.id for member in members}
     for address, status in serving.items():
@@ -361,10 +353,7 @@ def verify_cluster(step: steps.VerifyCluster, execution: RecoveryExecution) -> S
 
 
 def _endpoints_on_nodes(step: steps.VerifyCluster, execution: RecoveryExecution) -> Sequence[str]:
-    """Return the etcd endpoints on the step's nodes, or all endpoints if no host name matches.
-
-    Other nodes are excluded because they may be down until a later recovery repairs them.
-    """
+    """Prefer endpoints on the step's nodes, because other nodes may be down until a later recovery repairs them."""
     hosts = {url_host_port(f"//{node}")[0] for node in step.contact_points}
     endpoints = execution.ports.connector.endpoints
     return [endpoint for endpoint in endpoints if url_host_port(endpoint)[0] in hosts] or endpoints
@@ -373,11 +362,7 @@ def _endpoints_on_nodes(step: steps.VerifyCluster, execution: RecoveryExecution)
 def _check_agreement(
     step: steps.VerifyCluster, execution: RecoveryExecution, previous_mismatches: set[str]
 ) -> StepFacts:
-    """Check that all members are voters and report the same member list and leader.
-
-    `previous_mismatches` keeps state between attempts. If the same mismatch occurs twice, it indicates two separate
-    clusters rather than a membership change in progress.
-    """
+    """A mismatch that occurs twice indicates two separate clusters rather than a membership change in progress."""
 
     def query(address: str) -> tuple[Sequence[Member], MemberStatus]:
         with open_member(address, step, execution) as member:
@@ -411,7 +396,6 @@ def _check_agreement(
 
 
 def _compare_live(step: steps.VerifyCluster, execution: RecoveryExecution, endpoints: Sequence[str]) -> StepFacts:
-    """Check the hashes, revision and alarms through the etcd API, then run the write test."""
     predicted = predicted_hash(execution)
     member_ids = execution.retry(lambda: _identify_members(step, endpoints, execution))
     hashes = execution.retry(
@@ -434,7 +418,10 @@ def _compare_live(step: steps.VerifyCluster, execution: RecoveryExecution, endpo
 def _identify_members(
     step: steps.VerifyCluster, endpoints: Sequence[str], execution: RecoveryExecution
 ) -> dict[str, int]:
-    """Return the member ID for each endpoint. Raises `NotYet` if a load balancer led two endpoints to one member."""
+    """Return the member ID of each endpoint.
+
+    Raises `ConditionNotMet` if a load balancer routes two endpoints to one member.
+    """
 
     def read_member_id(endpoint: str) -> int:
         with execution.member(endpoint) as member:
@@ -486,7 +473,6 @@ def _read_hashes(
 
 
 def _query_concurrently(query: Callable[[str], ResultT], addresses: Sequence[str]) -> dict[str, ResultT]:
-    """Call `query` for all addresses concurrently. If several calls fail, raise the error of the first address."""
     with ThreadPoolExecutor(max(1, len(addresses)), thread_name_prefix="verify") as pool:
         return dict(zip(addresses, pool.map(query, addresses), strict=True))
 
@@ -508,7 +494,6 @@ def _read_hash(endpoint: str, member_id: int, execution: RecoveryExecution, *, r
 
 
 def _compare_snapshots(step: steps.VerifyCluster, execution: RecoveryExecution) -> StepFacts:
-    """Check the hashes, revision and alarms through the Talos API, using a temporary snapshot of each member."""
     paths = {name: execution.workspace.path("verify", f"{name}.db") for name in step.contact_points}
     try:
         statuses = {name: _save_node_snapshot(name, path, execution) for name, path in paths.items()}
@@ -538,7 +523,6 @@ def _save_node_snapshot(name: str, path: Path, execution: RecoveryExecution) -> 
 def _compare_snapshot_hashes(
     paths: Mapping[str, Path], statuses: Mapping[str, DatabaseStatus], execution: RecoveryExecution
 ) -> StepFacts:
-    """Compare HashKV at the predicted revision if all snapshots have it, or else at their latest common revision."""
     predicted = predicted_hash(execution)
     compact_revision = max(status.compact_revision for status in statuses.values())
     revision = min(status.current_revision for status in statuses.values())
@@ -567,7 +551,6 @@ def _compare_snapshot_hashes(
 
 
 def _compare_hashes(hashes: Mapping[str, HashKv], predicted: HashKv | None, execution: RecoveryExecution) -> StepFacts:
-    """Return the members' common hash. Raises VerificationFailed if the hashes differ or contradict `predicted`."""
     actual = next(iter(hashes.values()))
     is_comparable = predicted is not None and actual.is_comparable_with(predicted)
     if len({hash_kv.hash for hash_kv in hashes.values()}) != 1:
@@ -599,7 +582,6 @@ def _compare_hashes(hashes: Mapping[str, HashKv], predicted: HashKv | None, exec
 
 
 def _check_revision(revision: int, step: steps.VerifyCluster, execution: RecoveryExecution) -> None:
-    """Raise VerificationFailed if the revision is lower than a previously observed revision."""
     if revision < step.lowest_revision:
         raise VerificationFailed(
             f"revision {revision} is lower than the previously seen revision {step.lowest_revision}, so watchers "
@@ -626,9 +608,9 @@ def _check_alarms(alarms: Sequence[Alarm], execution: RecoveryExecution) -> None
 
 
 def _write_and_read(endpoints: Sequence[str], execution: RecoveryExecution) -> int:
-    """Write a test key through each member, read it through the next, and return the revision of the last write.
+    """Test every member, because each has its own database and quota, and may be an API server's only endpoint.
 
-    Every member is tested because each has its own database and quota, and may be the only endpoint of an API server.
+    Return the revision of the last write.
     """
     key = f"etcd-dr/recovery-check/{execution.recovery_id}".encode()
     deadline = execution.limits.change_deadline

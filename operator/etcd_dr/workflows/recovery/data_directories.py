@@ -1,8 +1,7 @@
 """Build and verify the data directories of a new cluster from the fetched source database.
 
-The database is restored once, and the other members reuse it (`RestoreOrder.database`). Each directory must have the
-planned IDs in its WAL and the HashKV predicted from the source. An existing directory is reused if it passes these
-checks, and is rebuilt otherwise.
+The database is restored once and shared (`MemberRestoreRequest.database`). Each directory must have the planned IDs in
+its WAL and the HashKV predicted from the source. An existing directory is rebuilt only if it fails these checks.
 """
 
 from __future__ import annotations
@@ -39,7 +38,6 @@ def _effective_bump(facts: StepFacts, planned: int) -> int:
 
 
 def check_restore_tool(execution: RecoveryExecution) -> StepFacts:
-    """Return the version of etcdutl for the journal, or an empty result if the plan builds no data directories."""
     bump = planned_bump(execution)
     if bump is None:
         return {}
@@ -51,7 +49,6 @@ def check_restore_tool(execution: RecoveryExecution) -> StepFacts:
 
 
 def _server_version(execution: RecoveryExecution) -> EtcdVersion | None:
-    """Return the etcd minor version recorded in the plan, with a patch version of 0."""
     for step in execution.plan.steps:
         if isinstance(step, Preflight | TalosPreflight) and step.etcdutl_minor:
             return EtcdVersion.parse(f"{step.etcdutl_minor}.0")
@@ -103,10 +100,6 @@ def build_data(step: BuildData, execution: RecoveryExecution) -> StepFacts:
 
 
 def _restore(step: BuildData, execution: RecoveryExecution, database: Path | None) -> Path:
-    """Build a member's data directory, and return the path of its database.
-
-    If `database` is given, it is another member's restored database, which is reused.
-    """
     directory = built_directory(execution, step.member)
     request = MemberRestoreRequest(
         source=source_file(execution),
@@ -138,7 +131,6 @@ def _verify_directory(step: BuildData, execution: RecoveryExecution, directory: 
 
 
 def _verify_database(step: BuildData, execution: RecoveryExecution, database: Path) -> StepFacts:
-    """Check every page of a restored database, and compare its hash with the hash predicted from the source."""
     examination = boltdb.examine(database, live_keys=False, with_hash_kv=True)
     status = examination.status
     if status is None or not examination.is_intact:
@@ -157,7 +149,6 @@ def _verify_database(step: BuildData, execution: RecoveryExecution, database: Pa
 
 
 def _verify_wal_identity(step: BuildData, execution: RecoveryExecution, wal_dir: Path) -> tuple[str, str]:
-    """Return the member ID and cluster ID in the WAL. Raises VerificationFailed if they differ from the plan."""
     first_wal = next((name for name in execution.workspace.names(wal_dir) if is_first_wal(name)), None)
     if first_wal is None:
         raise _invalid_directory_error(step, "the data directory has no WAL file with a member ID")
@@ -204,10 +195,9 @@ def _integer_fact(facts: StepFacts, name: str) -> int:
 def install_from_store(
     step: PlaceData, node: FetchingNode, execution: RecoveryExecution, *, size_bytes: int
 ) -> StepFacts:
-    """Try to install the data by having the node download the snapshot directly from the store.
+    """Try to speed up the transfer by having the node download the snapshot directly from the store.
 
-    This only speeds up the transfer. The installed directory is identical to the locally verified directory. Return the
-    transfer method, and the reason if a direct download was not used.
+    The installed directory is identical to the locally verified directory.
     """
     fetch = next((planned for planned in execution.plan.steps if isinstance(planned, FetchSnapshot)), None)
     if fetch is None:
@@ -234,10 +224,6 @@ def install_from_store(
 
 
 def _presign_download(step: FetchSnapshot, execution: RecoveryExecution, *, seconds: int) -> Download:
-    """Return a presigned download of the snapshot that is valid for `seconds`.
-
-    Raises StoreError or UnsupportedFormat if a node cannot download the snapshot directly.
-    """
     archive = execution.archive()
     manifest = read_source_manifest(step, execution)
     store = archive.store

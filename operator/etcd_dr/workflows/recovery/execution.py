@@ -60,8 +60,6 @@ ResultT = TypeVar("ResultT")
 
 
 class RecoveryStepDependencies(TakeSnapshotDependencies, StoreCheckDependencies, Protocol):
-    """Dependencies for the recovery steps that take, download or restore snapshots."""
-
     @property
     def files(self) -> FileSink: ...
 
@@ -85,15 +83,12 @@ class RecoveryLimits:
     """How long a download from a Talos node may go without receiving data."""
     poll_interval_seconds: float = 0.25
     parallel_steps: int = 8
-    """The maximum number of steps in a phase that run concurrently."""
     snapshot: SnapshotLimits = field(default_factory=SnapshotLimits)
 
     def defragment_deadline(self, size_bytes: int) -> float:
-        """Return the timeout for defragmenting a database of the given size."""
         return self.change_deadline + 120.0 * (1 + size_bytes / _GIB)
 
     def copy_deadline(self, count_bytes: int = 8 * _GIB) -> float:
-        """Return the timeout for a transfer to or from a node: 10 minutes, plus 10 minutes per GiB."""
         return 600.0 * (1 + count_bytes / _GIB)
 
 
@@ -153,7 +148,6 @@ class RecoveryPorts:
 
     @property
     def connector(self) -> EtcdConnector:
-        """The connector to the members. On Talos, it uses the machine API."""
         return self.tools.connector if self.talos is not None or self.etcd is None else self.etcd
 
     @property
@@ -232,7 +226,6 @@ class RecoveryExecution:
         return self.plan.recovery_id
 
     def archive(self) -> Archive:
-        """Return the cluster's snapshot archive. Raises RecoveryError if the recovery has no store."""
         if not self.ports.has_store:
             raise RecoveryError(
                 "this step requires the store, but the recovery is running without a store", subject=self.recovery_id
@@ -262,7 +255,6 @@ class RecoveryExecution:
     # Nodes and members
 
     def node(self, name: str) -> Node:
-        """Return the node with the given name. Raises UsageError if it is not configured."""
         nodes = self.ports.control_plane.nodes if self.ports.control_plane is not None else ()
         for node in nodes:
             if node.name == name:
@@ -277,7 +269,6 @@ class RecoveryExecution:
 
     @contextmanager
     def talos(self, name: str) -> Iterator[TalosAdmin]:
-        """Yield a lazy connection to a Talos node. Raises UsageError if Talos is not configured."""
         if self.ports.talos is None:
             raise UsageError(
                 "the plan is for Talos, but the configuration does not specify how to connect to Talos",
@@ -295,7 +286,6 @@ class RecoveryExecution:
 
     @contextmanager
     def admin(self, endpoint: str) -> Iterator[EtcdAdmin]:
-        """Yield a connection that can modify the cluster. Raises UsageError if the etcd API is not configured."""
         if self.ports.etcd is None:
             raise UsageError(
                 "this step requires the etcd API, but no etcd client certificates are configured",
@@ -369,7 +359,6 @@ class RecoveryExecution:
             self.ports.pause(self.limits.poll_interval_seconds)
 
     def new_file(self, path: Path) -> AbstractContextManager[PartialFile]:
-        """Open a temporary file that is renamed to `path` on success and removed on failure."""
         return atomic_file(self.ports.tools.files, path, overwrite=True)
 
     def save(self, path: Path, send: Callable[[Callable[[bytes], object]], object]) -> tuple[Digest, int]:
@@ -389,7 +378,6 @@ class RecoveryExecution:
         return Digest.of_sha256(sha256.digest()), count_bytes
 
     def warn(self, event: str, *, node: str, error: EtcdDrError) -> None:
-        """Log a warning about an error that does not stop the recovery."""
         self.context.events.emit(
             event,
             level="warning",

@@ -51,7 +51,6 @@ from etcd_dr.workflows.recovery import (
 from etcd_dr.workflows.recovery.execution import RecoveryExecution
 
 _STORE_WRITING_STEPS = ("accept-cluster-id", "take-snapshot")
-"""The kinds of steps that are skipped if the recovery runs without a store."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -242,7 +241,6 @@ def _run_step(step: Step, execution: RecoveryExecution, *, undo: bool) -> EtcdDr
 
 
 def _record_interruption(execution: RecoveryExecution, *, undo: bool) -> Cancelled:
-    """Record the interruption in the journal, and return the error to raise."""
     message = f"the recovery was interrupted ({execution.context.cancellation.reason or 'stop requested'})"
     execution.recorder.write(EntryKind.STOPPED, detail=message)
     return Cancelled(

@@ -54,10 +54,10 @@ class _ApiServerPoller:
     dropped_seconds: float
 
     def poll(self, check: Callable[[ApiServer], ResultT]) -> ResultT:
-        """Retry `check` while it raises `NotYet` or KubernetesError, and return its result.
+        """Retry `check` while it raises `ConditionNotMet` or KubernetesError.
 
-        Raises NodeFault, with the tail of the server's log, on a timeout or certificate error. Raises
-        `_ApiServerInaccessible` if the server drops packets or rejects the credentials.
+        Raises NodeFault on a timeout or certificate error, and `_ApiServerInaccessible` if the server drops packets or
+        rejects the credentials.
         """
         clock = self.execution.context.clock
         started_at = clock.monotonic()
@@ -108,7 +108,6 @@ def _open_api_server(
     seconds: float,
     dropped_seconds: float = _DROPPED_PACKETS_TIMEOUT_SECONDS,
 ) -> Iterator[_ApiServerPoller]:
-    """Connect to a node's kube-apiserver. Raises `_ApiServerInaccessible` if there is no usable kubeconfig."""
     access = execution.node(node).api_access(deadline=execution.limits.node_deadline)
     if access is None or execution.ports.kubernetes is None:
         raise _ApiServerInaccessible(f"{node}: the node has no kube-apiserver or no admin kubeconfig")
@@ -188,7 +187,6 @@ def remove_addresses(step: steps.RemoveAddresses, execution: RecoveryExecution) 
 
 
 def await_api_server(step: steps.AwaitApiServer, execution: RecoveryExecution) -> StepFacts:
-    """Wait until the node's API server is ready, then release stale leader election leases."""
     try:
         with _open_api_server(step.node, execution, seconds=step.deadline_seconds) as poller:
             released = poller.poll(lambda server: _release_leases_if_ready(server, execution=execution))
@@ -198,7 +196,6 @@ def await_api_server(step: steps.AwaitApiServer, execution: RecoveryExecution) -
 
 
 def _release_leases_if_ready(server: ApiServer, *, execution: RecoveryExecution) -> list[str]:
-    """Release stale leader election leases. Raises `NotYet` if the API server is not ready."""
     failed = server.failing_ready_checks(deadline=execution.limits.call_deadline)
     if failed:
         raise ConditionNotMet(f"{API_SERVER} is not ready: {', '.join(failed[:5])}")
@@ -206,7 +203,6 @@ def _release_leases_if_ready(server: ApiServer, *, execution: RecoveryExecution)
 
 
 def verify_kubernetes(step: steps.VerifyKubernetes, execution: RecoveryExecution) -> StepFacts:
-    """Run a test pod, unless an earlier step already has a test result."""
     earlier_facts = execution.facts_of("start-ahead") or {}
     if earlier_facts.get("pod_ran_at") or earlier_facts.get("pod_refused"):
         return {name: value for name, value in earlier_facts.items() if name.startswith("pod_") or name == "asked"}
@@ -258,7 +254,6 @@ def _query_any_api_server(
     execution: RecoveryExecution,
     query: Callable[[_ApiServerPoller], StepFacts],
 ) -> StepFacts:
-    """Run `query` on the first accessible API server, skipping servers that an earlier step could not access."""
     reasons = []
     for node in step.nodes:
         earlier = (execution.facts_of("await-api-server", node=node), execution.facts_of("verify-kubernetes"))
@@ -301,7 +296,6 @@ def _restored_revision(execution: RecoveryExecution) -> int:
 
 
 def _check_webhooks(poller: _ApiServerPoller) -> StepFacts:
-    """Return advice about unavailable admission webhooks that block requests. API errors are ignored."""
     try:
         webhooks = poller.server.unavailable_webhooks(deadline=poller.execution.limits.change_deadline)
     except KubernetesError:

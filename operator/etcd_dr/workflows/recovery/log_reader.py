@@ -39,11 +39,8 @@ _FEED_TIMEOUT_SECONDS = 10.0
 class RecoveryLogReader:
     """Reads the change log to validate a restore point and list the changes that a restore would discard.
 
-    No database is built. Reading shows whether the log is intact and can be decrypted, and which revision corresponds
-    to the requested time. A read error is reported in the result, and limits the plan to the readable part of the log.
-
-    `decoder` is called only when segments are read, and raises if no key is available. If `feeds` is set, changes that
-    are not in the log yet are read from a running member.
+    No database is built. A read error is reported in the result, and limits the plan to the readable part of the log.
+    If `feeds` is set, changes that are not in the log yet are read from a running member.
     """
 
     archive: Archive
@@ -142,7 +139,6 @@ class RecoveryLogReader:
 
     @staticmethod
     def _add_live_changes(later: DiscardedWritesCollector, member: _MemberHistory, *, since: datetime) -> list[str]:
-        """Add a member's changes that are newer than the log to `later`, and return a note if some were compacted."""
         first = member.first_available_revision(after=later.revision)
         has_gap = first > later.revision + 1
         later.add(member.changes(since=first))
@@ -188,7 +184,6 @@ class _MemberHistory:
             return max(after + 1, int(error.context.get("revision") or 0) + 1)
 
     def changes(self, *, since: int) -> Iterator[ChangeEvent]:
-        """Yield the changes from revision `since` through the member's current revision."""
         try:
             with self._open_feed(since) as feed:
                 for changes in feed:
@@ -212,8 +207,6 @@ class _MemberHistory:
 
 
 class _LogReadProgress:
-    """The position, size and running digest of the changes read so far from the change log."""
-
     def __init__(self, requested: RestorePoint) -> None:
         self._recording_id = requested.segments[0].recording_id if requested.segments else requested.snapshot.id
         self._sha256 = hashlib.sha256()

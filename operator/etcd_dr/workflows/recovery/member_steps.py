@@ -53,11 +53,6 @@ _SKIPPED_WITHIN_QUOTA: StepFacts = {"skipped": "the database is within its quota
 
 @dataclass(frozen=True, slots=True)
 class _EtcdApiMemberClient:
-    """Accesses a member through the etcd API, using a separate admin connection for changes.
-
-    Methods raise the same errors as `EtcdMember`.
-    """
-
     execution: RecoveryExecution
     member: EtcdMember
     disarms_all_at_once: ClassVar[bool] = False
@@ -105,7 +100,6 @@ class _EtcdApiMemberClient:
             admin.remove_member(member_id, deadline=self.execution.limits.change_deadline)
 
     def pin(self, name: str) -> int | None:
-        """Send all later requests to the member with this name, and return its ID."""
         return pin_by_name(self.member, name, deadline=self.execution.limits.call_deadline)
 
     def defragment(self, member_id: int | None, *, deadline: float) -> None:
@@ -127,7 +121,10 @@ class _TalosApiMemberClient:
         return self.node.etcd_status(deadline=deadline)
 
     def serving(self) -> MemberStatus:
-        """Return the member's status. Raises `NotYet` if it is not serving, and NodeFault if it failed to join."""
+        """Return the member's status.
+
+        Raises `ConditionNotMet` if it is not serving, and NodeFault if it failed to join.
+        """
         talos = inspect_talos_node(self.execution, self.place)
         if has_failed(talos):
             raise NodeFault(
@@ -174,12 +171,10 @@ class _TalosApiMemberClient:
 
 
 RecoveryMemberClient = _EtcdApiMemberClient | _TalosApiMemberClient
-"""A client for one etcd member. Methods without a `deadline` parameter use the recovery's timeouts."""
 
 
 @contextmanager
 def open_member(address: str, step: steps.MemberStep, execution: RecoveryExecution) -> Iterator[RecoveryMemberClient]:
-    """Yield a client for the member at an etcd endpoint or Talos node, without sending a request."""
     if step.uses_machine_api:
         with execution.talos(address) as node:
             yield _TalosApiMemberClient(execution, address, node)
@@ -192,8 +187,7 @@ def open_member(address: str, step: steps.MemberStep, execution: RecoveryExecuti
 def open_member_with_quorum(step: steps.MemberStep, execution: RecoveryExecution) -> Iterator[RecoveryMemberClient]:
     """Yield a client for the first member that has quorum in the cluster being recovered.
 
-    The step's addresses are tried, or all configured endpoints if it has none. If all fail, the last error is raised,
-    except that AccessDenied takes precedence because it is more useful to the user.
+    If all fail, AccessDenied takes precedence over the last error because it is more useful to the user.
     """
     failure: EtcdError | None = None
     for address in step.contact_points or execution.ports.connector.endpoints:
@@ -215,7 +209,6 @@ def open_member_with_quorum(step: steps.MemberStep, execution: RecoveryExecution
 
 
 def remove_member(step: steps.RemoveMember, execution: RecoveryExecution) -> StepFacts:
-    """Remove the member from the cluster if it is still in the member list."""
     member_id = parse_etcd_id(step.member_id)
     if member_id is None:
         raise RecoveryError(f"{step.member_id!r} is not a valid member ID", subject=execution.recovery_id)
@@ -227,7 +220,6 @@ def remove_member(step: steps.RemoveMember, execution: RecoveryExecution) -> Ste
 
 
 def update_peer_urls(step: steps.UpdatePeerUrls, execution: RecoveryExecution) -> StepFacts:
-    """Update the member's peer URLs, unless they are already correct."""
     member_id = parse_etcd_id(step.member_id)
 
     def update() -> StepFacts:
@@ -344,9 +336,9 @@ class _JoiningProcess:
         self._next_restart_at = execution.context.clock.monotonic() + _RESTART_INTERVAL_SECONDS
 
     def ensure_running(self) -> None:
-        """Raise `NotYet` if etcd has exited, and restart it if the restart interval has passed.
+        """Raise `ConditionNotMet` if etcd has exited, or NodeFault after too many restarts.
 
-        Raises NodeFault after too many restarts. If the node cannot be inspected, etcd is assumed to be running.
+        If the node cannot be inspected, etcd is assumed to be running.
         """
         execution = self._execution
         start = self._start_step
@@ -384,7 +376,6 @@ def _not_listed_error(name: str, execution: RecoveryExecution) -> RecoveryError:
 
 
 def _remove_matching(step: steps.MemberStep, execution: RecoveryExecution, matches: Callable[[Member], bool]) -> bool:
-    """Remove the matching members, and return whether any were found."""
     was_listed = False
 
     def remove() -> None:
@@ -399,7 +390,6 @@ def _remove_matching(step: steps.MemberStep, execution: RecoveryExecution, match
 
 
 def compact_history(step: steps.CompactHistory, execution: RecoveryExecution) -> StepFacts:
-    """Compact the history up to the current revision, if the etcd API is configured."""
     etcd_execution = execution.using_etcd_api()
     if etcd_execution is None:
         return {
@@ -434,7 +424,6 @@ def _is_restored_within_quota(member: RecoveryMemberClient, execution: RecoveryE
 
 
 def defragment_member(step: steps.DefragmentMember, execution: RecoveryExecution) -> StepFacts:
-    """Wait for any compaction to finish, defragment the member, and return its database size before and after."""
     limits = execution.limits
     sizes: list[int] = []
     [address] = step.contact_points
@@ -473,9 +462,9 @@ def await_compaction(status: Callable[..., MemberStatus], pause: Pause, limits: 
 
 
 def disarm_alarms(step: steps.DisarmAlarms, execution: RecoveryExecution) -> StepFacts:
-    """Disarm the planned kinds of alarms on all members, and check that they do not return.
+    """Disarm the planned alarms.
 
-    Raises VerificationFailed if other alarms would also be disarmed, a database is still full, or an alarm returns.
+    Raises VerificationFailed if other alarms would be disarmed, a database is still full, or an alarm returns.
     """
     kinds = set(step.alarm_kinds)
     disarmed: dict[str, None] = {}  # Used as an ordered set.

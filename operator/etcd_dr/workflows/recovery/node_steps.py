@@ -33,10 +33,6 @@ _MAX_COMPANION_SNAPSHOTS = 24
 
 
 def preflight(step: steps.Preflight, execution: RecoveryExecution) -> StepFacts:
-    """Check the local machine, then all nodes concurrently.
-
-    If several nodes fail, raise the first error in plan order.
-    """
     facts = check_local_machine(step, execution)
     with ThreadPoolExecutor(execution.limits.parallel_steps, thread_name_prefix="preflight") as pool:
         futures = [
@@ -49,11 +45,7 @@ def preflight(step: steps.Preflight, execution: RecoveryExecution) -> StepFacts:
 
 
 def check_local_machine(step: steps.Preflight | steps.TalosPreflight, execution: RecoveryExecution) -> StepFacts:
-    """Check the store, the restore tool and the local disk space, and return the tool's version.
-
-    Raises LocalStorageFull if there is not enough disk space. Also raises if no suitable tool is installed or the
-    recovery's final snapshot could not be stored.
-    """
+    """Check the store, the restore tool and the local disk space, and return the tool's version."""
     _check_can_save(execution)
     facts = check_restore_tool(execution)
     free_bytes = execution.workspace.free_bytes()
@@ -87,7 +79,6 @@ def _check_can_save(execution: RecoveryExecution) -> None:
 
 
 def _check_node(name: str, needed_bytes: int, execution: RecoveryExecution) -> None:
-    """Raise NodeError if the node is unreachable, or NodeFault if it does not have enough disk space."""
     free_bytes = execution.node(name).free_disk_bytes(deadline=execution.limits.node_deadline)
     if free_bytes is not None and needed_bytes and free_bytes < needed_bytes:
         raise NodeFault(
@@ -101,7 +92,6 @@ def _check_node(name: str, needed_bytes: int, execution: RecoveryExecution) -> N
 
 
 def copy_data(step: steps.CopyData, execution: RecoveryExecution) -> StepFacts:
-    """Back up the node's data directory to a local tar archive, unless an intact archive already exists."""
     node = execution.node(step.node)
     path = execution.workspace.path("copies", f"{step.node}.tar")
     previous_facts = execution.recorder.progress.facts.get(step.id, {})
@@ -142,7 +132,6 @@ def lift_fence(step: steps.FenceWriters | steps.LiftFence, execution: RecoveryEx
 
 
 def stop_etcd(step: steps.StopEtcd, execution: RecoveryExecution) -> StepFacts:
-    """Stop etcd, and check that it has not been restarted."""
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
     was_running = node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
@@ -183,7 +172,6 @@ def revert_data(step: steps.SetDataAside | steps.PlaceData, execution: RecoveryE
 
 
 def install_data(step: steps.PlaceData, execution: RecoveryExecution) -> StepFacts:
-    """Install the built data directory on the node, and check that it has the planned cluster ID."""
     node = execution.node(step.node)
     built = execution.facts_of("build-data", member=step.member)
     limits = execution.limits
@@ -219,7 +207,6 @@ def start_etcd(step: steps.StartEtcd, execution: RecoveryExecution) -> StepFacts
 
 
 def undo_start_etcd(step: steps.StartEtcd, execution: RecoveryExecution) -> StepFacts:
-    """Stop etcd and restore its original launch settings."""
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
     node.stop_etcd(recovery_id=execution.recovery_id, deadline=deadline)
@@ -237,7 +224,6 @@ def inspect_if_exited(name: str, execution: RecoveryExecution) -> NodeReport | N
 
 
 def etcd_exited_error(message: str, node_state: NodeReport, *, next_step: str) -> NodeFault:
-    """Return the error for an etcd process that exited unexpectedly, including the tail of its log."""
     return NodeFault(
         message,
         subject=node_state.name,
@@ -276,7 +262,6 @@ def restore_companions(step: steps.RestoreCompanions, execution: RecoveryExecuti
 
 
 def replace_files(step: steps.ReplaceFiles, execution: RecoveryExecution) -> StepFacts:
-    """Replace files on the node with the snapshot's companion files, moving the originals aside."""
     node = execution.node(step.node)
     deadline = execution.limits.node_deadline
     companions = next(
@@ -311,13 +296,11 @@ def revert_files(step: steps.ReplaceFiles, execution: RecoveryExecution) -> Step
 
 
 def _trusted_snapshots(execution: RecoveryExecution) -> tuple[Snapshot, ...]:
-    """Return the snapshots that pass the signature check or that the plan explicitly trusts."""
     catalog = read_catalog(execution.archive())
     return catalog.with_trusted(execution.plan.trusted_unsigned).snapshots
 
 
 def _companion_sources(execution: RecoveryExecution) -> list[Snapshot]:
-    """Return the plan's source snapshot if it has one, or else all snapshots with companion files, newest first."""
     source = execution.plan.source
     source_id = source.name if source is not None and source.kind == "snapshot" else ""
     snapshots = [

@@ -1,12 +1,10 @@
 """Assess a cluster, propose recovery methods and create a plan, without changing anything.
 
-1. Query the nodes, the store and the members concurrently. Timeouts and errors are recorded as results.
-2. If a leader election may be in progress, wait for it, because it would lead to the wrong recommendation.
-3. If the store or an unreachable member is ahead of the running cluster, query the members again to rule out a
-   concurrent write.
-4. Read the members' hashes if that is harmless or there are signs of divergence.
-5. Read the change log up to the restore point (`RecoveryLogReader`).
-6. Apply the rules in `domain/recovery` to evaluate the cluster and propose recovery methods.
+- Timeouts and errors are recorded as results.
+- The assessment waits for a leader election to finish, because it would otherwise recommend the wrong method.
+- If the store or an unreachable member is ahead of the running cluster, the members are queried again to rule out a
+  concurrent write.
+- Hashes are read only if that is harmless or there are signs of divergence.
 """
 
 from __future__ import annotations
@@ -102,8 +100,6 @@ class AssessPorts:
 
 @dataclass(frozen=True, slots=True)
 class AssessmentResult:
-    """A cluster assessment and the data that it is based on."""
-
     assessment: Assessment
     gathered: AssessmentInput
 
@@ -119,11 +115,7 @@ def assess_cluster(
     statements: Mapping[str, UserDeclaration] | None = None,
     apply_trust: Callable[[Catalog], Catalog] = lambda catalog: catalog,
 ) -> AssessmentResult:
-    """Collect the state of the nodes, the members and the store, and assess the cluster.
-
-    `apply_trust` adds the snapshots that the user explicitly trusts to the catalog, and its errors propagate. Raises
-    UsageError if a statement refers to an unknown member, or Cancelled.
-    """
+    """Assess the cluster. `apply_trust` adds the snapshots that the user explicitly trusts to the catalog."""
     clock = ports.context.clock
     control_plane = ports.control_plane
     store = ports.store
@@ -207,9 +199,8 @@ def assess_cluster(
 def _start_query(
     tasks: Lanes, name: str, query: Callable[[], ValueT], *, timeout_failure: Failure, until: float
 ) -> Callable[[], ProbeResult[ValueT]]:
-    """Start `query` in a thread, and return a function that waits for its result.
-
-    The result is `timeout_failure` if the query is still running shortly after the monotonic time `until`.
+    """Start `query` in a thread, and return a function that waits for it until shortly after the monotonic time
+    `until`.
     """
     results: list[ProbeResult[ValueT]] = [ProbeResult.failed(timeout_failure)]
 
@@ -259,7 +250,6 @@ def _observe(ports: AssessPorts) -> Observation:
 def _read_member_hashes(
     ports: AssessPorts, view: ClusterView, catalog: Catalog | None, tasks: Lanes
 ) -> tuple[MemberHash, ...]:
-    """Return the members' hashes at a common revision, omitting members that do not respond."""
     request = plan_hash_request(view, catalog.newest if catalog else None)
     connector = ports.connector
     if request is None or connector is None:
@@ -295,7 +285,6 @@ class PlanAuthor:
     context: Context
 
     def new_origin(self) -> PlanOrigin:
-        """Return the metadata for a new plan, with a unique recovery ID and cluster token."""
         now = self.context.clock.now()
         tokens = self.context.tokens
         recovery_id = f"{format_compact_time(now)}-{tokens.token()}"
@@ -373,10 +362,6 @@ def plan_recovery(
 
 
 def snapshot_with_companions(result: AssessmentResult, candidate: Candidate) -> Snapshot | None:
-    """Return the snapshot to read companion files from, or None if no suitable snapshot has any.
-
-    A restore uses its source snapshot. Other recovery methods use the newest snapshot with companion files.
-    """
     catalog = result.catalog.value
     for snapshot in reversed(catalog.snapshots if catalog else ()):
         is_eligible = candidate.way is not RecoveryMethod.RESTORE or str(snapshot.id) == candidate.target

@@ -53,7 +53,6 @@ def check_prerequisites(
     node_error: EtcdDrError | None,
     must_bump: bool,
 ) -> Iterator[KitCheck]:
-    """Yield the results of the checks that do not need a plan. `node_error` is set if node discovery failed."""
     yield _check_snapshot(result, snapshot, candidates, ports.archive)
     if result.catalog.value is not None:
         if (hidden := evaluate_hidden(result.catalog.value)) is not None:
@@ -73,7 +72,6 @@ def check_prerequisites(
 def check_plan(
     candidates: Sequence[Candidate], make_plan: Callable[[Candidate], Plan], ports: RestoreCheckPorts
 ) -> Iterator[KitCheck]:
-    """Create the restore plan and yield the results of checking it. Errors from `make_plan` propagate."""
     candidate = _restore_candidate(candidates)
     if not candidate.is_possible:
         yield failed_check(
@@ -102,10 +100,7 @@ def check_plan(
 
 
 def check_healthy_talos(assessment: Assessment, snapshot: Snapshot, ports: RestoreCheckPorts) -> Iterator[KitCheck]:
-    """Yield the results of the restore checks for a Talos cluster that has quorum.
-
-    This replaces `check_plan`, because the planner does not create a plan that wipes such a cluster.
-    """
+    """Replace `check_plan` for a Talos cluster with quorum, because the planner never wipes such a cluster."""
     database_bytes = snapshot.summary.database_bytes
     yield _check_local_disk(local_bytes_needed(database_bytes, assessment.members), ports)
     member, problem = choose_bootstrap_member(assessment, choose_new_members(assessment), database_bytes)
@@ -172,7 +167,6 @@ def _check_key(snapshot: Snapshot, ports: RestoreCheckPorts) -> KitCheck:
 
 
 def _check_nodes(assessment: Assessment, snapshot: Snapshot | None) -> Iterator[KitCheck]:
-    """Yield a check result for each node, combining nodes that have the same problem."""
     needed_bytes = restored_size_bytes(snapshot.summary.database_bytes) if snapshot is not None else 0
     failures: dict[str, list[tuple[str, str]]] = {}
     for member in assessment.members:

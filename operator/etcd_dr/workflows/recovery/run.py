@@ -103,11 +103,10 @@ def resume_recovery(
     take_over: bool = False,
     on_entry: OnEntry = lambda _: None,
 ) -> RecoveryOutcome:
-    """Resume an interrupted recovery, which may have been started on another machine.
+    """Resume a recovery. `take_over` takes the lock from another user or machine.
 
-    Set `take_over` to take the lock from another user or machine. If the recovery has already finished or been aborted,
-    this only rewrites the report and releases the lock. Raises the same errors as `run_plan`, and UsageError if an
-    abort is in progress.
+    For a finished or aborted recovery, this only rewrites the report and releases the lock. Raises the errors of
+    `run_plan`, and UsageError during an abort.
     """
     plan = require_plan(recovery_id, ports.journal)
     with _open_run(plan, ports, by=by, take_over=take_over, on_entry=on_entry) as run:
@@ -126,7 +125,6 @@ def resume_recovery(
 
 
 def read_recovery_outcome(recovery_id: str, journal: JournalStore) -> RecoveryOutcome:
-    """Return a recovery's outcome as recorded in its journal. Raises RecoveryError or StoreError."""
     plan = require_plan(recovery_id, journal)
     entries = journal.entries(recovery_id)
     return RecoveryOutcome(plan, JournalProgress.of(entries).state, compose_report(plan, entries), (), journal.lag)
@@ -180,13 +178,11 @@ def find_orphaned_lock(recovery_id: str, ports: RecoveryPorts) -> RecoveryLock |
 
 
 def release_orphaned_lock(recovery_id: str, ports: RecoveryPorts) -> None:
-    """Release the lock of a recovery that was killed before it saved its plan or changed anything."""
     if find_orphaned_lock(recovery_id, ports) is not None:
         _release_store_lock(recovery_id, ports)
 
 
 def unblock_scheduling(control_plane: ControlPlane | None) -> list[str]:
-    """Unblock pod scheduling for a StatefulSet, and return a warning if it may still be blocked."""
     try:
         blocked_pods = control_plane.release(deadline=_UNBLOCK_TIMEOUT_SECONDS) if control_plane is not None else ()
     except NodeError as error:
@@ -212,7 +208,6 @@ def _release_store_lock(recovery_id: str, ports: RecoveryPorts) -> None:
 
 
 def _already_started_error(recovery_id: str, state: RecoveryState) -> UsageError:
-    """Return the error for an attempt to run a plan a second time."""
     status = ShellCommand(f"etcd-dr recover status {recovery_id}")
     new_plan = hint(
         "A plan can run only once. To recover again, create a new plan:", ShellCommand("etcd-dr recover plan")
@@ -236,7 +231,6 @@ def _already_started_error(recovery_id: str, state: RecoveryState) -> UsageError
 def _open_run(
     plan: Plan, ports: RecoveryPorts, *, by: str, on_entry: OnEntry, take_over: bool = False, is_new: bool = False
 ) -> Iterator[_RecoveryRun]:
-    """Lock the local workspace, acquire the recovery lock and load the journal."""
     with ports.work_places.acquire(plan.recovery_id) as workspace:
         lock = None
         if ports.shared_archive is not None:
@@ -265,7 +259,6 @@ def _open_run(
 
 @contextmanager
 def _explain_store_errors() -> Iterator[None]:
-    """Add advice about `--without-store` to a StoreError that occurs before the cluster is changed."""
     try:
         yield
     except StoreError as error:
@@ -318,7 +311,6 @@ class _RecoveryRun:
         self.execution.recorder.write(EntryKind.BEGUN, detail=plan.chosen.summary, facts=facts)
 
     def _find_persistent_changes(self, read_facts: ReadPlanFacts) -> tuple[str, ...]:
-        """Return the changes to the cluster since the plan was created, ignoring transient changes."""
         clock = self.execution.context.clock
         checks = 0
         started_at = clock.monotonic()
@@ -395,9 +387,9 @@ class _RecoveryRun:
         return RecoveryOutcome(execution.plan, execution.recorder.progress.state, report, tuple(warnings), lag)
 
     def _must_keep_source(self) -> bool:
-        """Return whether the recovery was aborted after it copied a surviving member's database.
+        """Keep a survivor's database after an abort.
 
-        That copy may be the only one left, if the member's files were deleted while etcd was still running.
+        It may be the last copy if the files were deleted while etcd was running.
         """
         is_aborted = self.execution.recorder.progress.state is RecoveryState.ABORTED
         return is_aborted and self.execution.facts_of("fetch-survivor") is not None
@@ -429,7 +421,6 @@ class _RecoveryRun:
             yield f"The recovery lock was taken over from {self.lock.taken_from.by}."
 
     def release(self) -> list[str]:
-        """Release the recovery lock, and return a warning if that fails."""
         try:
             _release_store_lock(self.execution.recovery_id, self.execution.ports)
         except StoreError as error:
@@ -443,7 +434,6 @@ class _RecoveryRun:
         return []
 
     def _abort_warnings(self) -> Iterator[str]:
-        """Yield a warning for each change that the abort could not undo."""
         progress = self.execution.recorder.progress
         steps = self.execution.plan.steps
         if progress.state is not RecoveryState.ABORTED:

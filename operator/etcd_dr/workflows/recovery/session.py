@@ -1,7 +1,6 @@
-"""The recovery session, which assesses a cluster and creates plans from the user's choices.
+"""The recovery session that `etcd-dr recover` and the EtcdRecovery controller share.
 
-The `etcd-dr recover` command and the operator's EtcdRecovery controller share this logic. Sources that are not
-configured are skipped, and the assessment reports them. Assessing and planning do not change the cluster.
+Assessing and planning do not change the cluster.
 """
 
 from __future__ import annotations
@@ -189,7 +188,6 @@ def _with_completed_commands(candidate: Candidate, complete_commands: Callable[[
 
 
 def _extend_restore_candidate(candidate: Candidate, reasons: Sequence[str], switches: Sequence[str]) -> Candidate:
-    """Append reasons and command-line flags to a restore candidate. Return other candidates unchanged."""
     if candidate.way is not RecoveryMethod.RESTORE:
         return candidate
     update = {"reasons": (*candidate.reasons, *reasons), "switches": (*candidate.switches, *switches)}
@@ -224,7 +222,6 @@ class RecoverySession:
 
     @property
     def archive(self) -> Archive:
-        """The cluster's snapshot archive. It is only available if a store is configured."""
         if self.store is None:
             raise AssertionError("cannot access snapshots because no store is configured")
         return Archive(self.store, self.layout, self.context)
@@ -259,7 +256,6 @@ class RecoverySession:
         return RecoveryOverview(result, candidates, self.find_lock(), restored, key_error)
 
     def with_identity(self, path: Path) -> Self:
-        """Return a copy of the session with an additional private key file."""
         encryption = self.target.encryption
         files = (*encryption.identity_files, path)
         return replace(
@@ -267,7 +263,6 @@ class RecoverySession:
         )
 
     def _read_new_backups(self) -> str:
-        """Scan for new external backups. Return a warning if the scan fails, or an empty string otherwise."""
         if not isinstance(self.store, ExternalBackupStore):
             return ""
         request = self.dependencies.scan_request(self.target, taken_by=self.author, newest=_MAX_NEW_BACKUPS, at_once=1)
@@ -296,7 +291,6 @@ class RecoverySession:
             return CurrentClusterState(now, QuorumStatus.CANNOT_TELL, reason, "etcd-dr recover assess")
 
     def is_statefulset_held(self) -> bool:
-        """Return whether etcd-dr is known to be blocking pod scheduling for the members' StatefulSet."""
         section = self.target.control_plane.pods if self.target.control_plane is not None else None
         if section is None:
             return False
@@ -306,7 +300,6 @@ class RecoverySession:
             return False  # the hold or the assessment that follows reports the error
 
     def resolve_recovery_id(self, id_prefix: str | None) -> str | None:
-        """Return the recovery ID that matches `id_prefix`, or by default the ID of the only unfinished recovery."""
         return select_recovery_id(self.journal(), id_prefix, lock=None if self.without_store else self.find_lock())
 
     def find_lock(self) -> RecoveryLock | None:
@@ -332,10 +325,6 @@ class RecoverySession:
     def plan(
         self, overview: RecoveryOverview, options: PlanOptions = DEFAULT_OPTIONS, chosen: Candidate | None = None
     ) -> Plan:
-        """Create a plan for `chosen`, which defaults to the method in `options` or else the recommended method.
-
-        Raises NothingPossible if the method cannot be used. Errors from `check_encryption` propagate.
-        """
         author = PlanAuthor(self.author, __version__, self.context)
         find_lost = partial(self._find_lost_files, put_back=options.put_back)
         plan = plan_recovery(
@@ -352,11 +341,6 @@ class RecoverySession:
         return self._with_environment_differences(plan, overview.result)
 
     def _with_environment_differences(self, plan: Plan, result: AssessmentResult) -> Plan:
-        """Add the differences between the snapshot's environment and the current environment to a plan.
-
-        If the plan recovers the data from a member, the nodes are compared with the newest snapshot that contains their
-        companion files.
-        """
         snapshots = result.catalog.value.snapshots if result.catalog.value else ()
         snapshot = next((stored for stored in snapshots if str(stored.id) == plan.facts.snapshot_id), None)
         restores = snapshot is not None
@@ -381,10 +365,7 @@ class RecoverySession:
         return plan.model_copy(update={"surroundings": differences, "afterwards": (*manual_checks, *plan.afterwards)})
 
     def check_encryption(self, plan: Plan) -> None:
-        """Check in advance that the snapshots taken during the recovery can be encrypted.
-
-        Raises ConfigError, FileUnreadable or RecipientInvalid if the recipients are missing or unusable.
-        """
+        """Check in advance that the snapshots taken during the recovery can be encrypted."""
         if not self._takes_snapshot(plan):
             return
         encryption = self.with_recipients_for(plan).target.require_recipients()
@@ -411,7 +392,6 @@ class RecoverySession:
             )
 
     def with_recipients_for(self, plan: Plan) -> Self:
-        """Return a session that can encrypt the plan's snapshots, deriving the recipients if none is configured."""
         encryption = self.target.encryption
         is_configured = not encryption.enabled or encryption.recipients or encryption.recipients_files
         if is_configured or self.store is None or not self._takes_snapshot(plan):
@@ -456,29 +436,25 @@ class RecoverySession:
         )
 
     def current_facts(self, plan: Plan) -> PlanFacts:
-        """Assess the cluster again, and return the current values of the facts that the plan depends on."""
         return current_plan_facts(
             plan, self._assess_cluster(plan.statements, lambda catalog: catalog.with_trusted(plan.trusted_unsigned))
         )
 
     def require_nodes(self, plan: Plan) -> None:
-        """Raise ConfigError if the plan has steps that run on nodes, but no nodes are configured."""
         if plan.required_nodes and self.target.talos is None:
             self.target.require_control_plane()
 
     def ports(
         self, *, trust_unsigned: Sequence[str] = (), confirm_manual_step: Callable[[ManualStep], bool] | None = None
     ) -> RecoveryPorts:
-        """Return the dependencies for running, resuming or aborting a recovery.
+        """Return the recovery's dependencies.
 
-        `trust_unsigned` lists the full IDs of recoveries to accept without a trusted signature. `confirm_manual_step`
-        prompts the user to perform a manual step.
+        `trust_unsigned` lists the full IDs of recoveries that need no trusted signature.
         """
         dependencies = self.dependencies.for_execution(self, trust_unsigned=trust_unsigned)
         return replace(dependencies, confirm_manual_step=confirm_manual_step)
 
     def journal(self) -> JournalStore:
-        """Return the journal of the cluster's recoveries, opened for reading."""
         return self.dependencies.journal(self)
 
     def _assess_cluster(

@@ -1,17 +1,14 @@
 """Fetch and verify the source database of a recovery, from the store or from a surviving member.
 
-- A database is accepted only if it has the expected digest and HashKV, and every page is readable. A previously fetched
-  file is reused only if its digest matches.
-- A surviving member's database is streamed through the etcd API if possible, and compared with the member's live hash.
-  Otherwise, the file is read from the node and a checksum trailer is appended.
-- For point-in-time recovery, the plan stores the recording, the revision and a digest of the changes. The segments are
-  looked up again, because they may have been merged, or contradicted by a later snapshot.
-- If etcd authentication is enabled, the configured user's password is written to the fetched file. If that write is
-  interrupted, the digest no longer matches and the file is fetched again. If logging in to the restored cluster would
-  be impossible, the recovery stops before it changes any node.
+- A database is accepted only if it has the expected digest and HashKV, and every page is readable. This includes copies
+  written during the download (`MemberRestoreRequest.early_copies`). A fetched file is reused only if its digest
+  matches.
+- For point-in-time recovery, the segments are looked up again, because they may have been merged, or contradicted by a
+  later snapshot.
+- If etcd authentication is enabled, the configured user's password is written to the fetched file. An interrupted write
+  changes the digest, so the file is fetched again. If logging in to the restored cluster would be impossible, the
+  recovery stops before it changes any node.
 - An unfinished downgrade to 3.4 is canceled in the file, because etcd 3.5 would not start (docs/runbooks/findings.md).
-- If each member needs its own local database file, most of each copy is written during the download
-  (`RestoreOrder.early_copies`). These copies are verified like any other.
 """
 
 from __future__ import annotations
@@ -59,12 +56,10 @@ from etcd_dr.workflows.transfer import fetch_snapshot, receive_stream
 
 
 def source_file(execution: RecoveryExecution) -> Path:
-    """Return the local path of the fetched database."""
     return execution.workspace.path("source", "snapshot.db")
 
 
 def is_fetched(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution) -> bool:
-    """Return whether the fetched database exists locally, with the size and digest recorded in the journal."""
     facts = execution.recorder.progress.facts.get(step.id, {})
     path = source_file(execution)
     if execution.workspace.size_bytes(path) != facts.get("size_bytes"):
@@ -73,7 +68,6 @@ def is_fetched(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution
 
 
 def fetch_from_store(step: FetchSnapshot, execution: RecoveryExecution) -> StepFacts:
-    """Download, decrypt and verify the snapshot. For point-in-time recovery, also replay the change log."""
     # The plan budgets disk space for one database per member, so skip the early copies if any directory is already
     # built.
     has_disk_space = not execution.workspace.names(execution.workspace.directory / "built")
@@ -152,10 +146,6 @@ def _fetch_restore_point(
 def _replay_change_log(
     planned: LogRestorePoint, manifest: Manifest, path: Path, *, execution: RecoveryExecution, files: FileSink
 ) -> None:
-    """Write the database at the planned restore point to `path`, overwriting any existing file.
-
-    Raises SnapshotDamaged if the change log no longer matches the plan.
-    """
     archive = execution.archive()
     snapshot = Snapshot.of(manifest)
     log = read_change_log(archive)
@@ -204,7 +194,6 @@ def _change_log_error(manifest: Manifest, message: str) -> SnapshotDamaged:
 
 
 def read_source_manifest(step: FetchSnapshot, execution: RecoveryExecution) -> Manifest:
-    """Read the source snapshot's manifest. Raises SnapshotDamaged if its data digest differs from the plan's."""
     archive = execution.archive()
     store = archive.store
     key = archive.layout.manifest(SnapshotId.parse(step.snapshot_id))
@@ -225,7 +214,6 @@ def read_source_manifest(step: FetchSnapshot, execution: RecoveryExecution) -> M
 
 
 def fetch_survivor(step: FetchSurvivor, execution: RecoveryExecution) -> StepFacts:
-    """Copy a surviving member's database through the etcd API, or from its node if the API is unavailable."""
     path = source_file(execution)
     streamed = _stream_survivor(step, execution, path) if step.endpoint else None
     digest = streamed or _read_survivor(step, execution, path)
@@ -306,7 +294,6 @@ def _read_survivor(step: FetchSurvivor, execution: RecoveryExecution, path: Path
 def save_snapshot(
     execution: RecoveryExecution, member: EtcdMember | TalosNode, path: Path, *, subject: str, size_bytes: int
 ) -> Digest:
-    """Stream a snapshot from a member to `path`, verify the stream and return its digest."""
     limits = execution.limits.snapshot
     total_deadline = limits.stream_deadline(size_bytes)
     with (
@@ -339,10 +326,6 @@ def save_talos_file(
 
 
 def _patch_database(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution, path: Path) -> StepFacts:
-    """Update the password and cancel any unfinished downgrade in the fetched database.
-
-    Return the journal fields that describe the changes, including the new digest.
-    """
     facts = _patch_password(step, execution, path)
     was_changed = facts.get("login_result") == LoginResult.CHANGED
     if (patch := boltdb.end_of_downgrade(path)) is not None:
@@ -355,11 +338,7 @@ def _patch_database(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExec
 
 
 def _patch_password(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExecution, path: Path) -> StepFacts:
-    """Set the configured user's password in the database if it differs, and return the result for the journal.
-
-    Changing the password removes the file's checksum trailer. Raises RecoveryError if logging in to the restored
-    cluster would be impossible, and ConfigError if the password cannot be read.
-    """
+    """Set the configured user's password in the database if it differs. A change removes the checksum trailer."""
     login = execution.ports.tools.login
     users = read_users(path) if step.fits_login and login is not None else None
     if users is None or login is None:
@@ -382,7 +361,6 @@ def _patch_password(step: FetchSnapshot | FetchSurvivor, execution: RecoveryExec
 
 
 def reverted_password_hint(execution: RecoveryExecution) -> str:
-    """Return the hint for a login failure after a restore, or "" if no snapshot was restored or no user is set."""
     source = execution.plan.source
     login = execution.ports.tools.login
     if source is None or source.kind != "snapshot" or login is None or not login.in_use.user:
@@ -398,7 +376,6 @@ def reverted_password_hint(execution: RecoveryExecution) -> str:
 
 
 def with_password_hint(error: EtcdDrError, execution: RecoveryExecution) -> EtcdDrError:
-    """Return the error, with advice about reverted passwords if it is a login failure after a restore."""
     advice = reverted_password_hint(execution) if isinstance(error, AccessDenied) else ""
     if not advice:
         return error
@@ -423,7 +400,6 @@ def _file_digest(execution: RecoveryExecution, path: Path) -> Digest:
 
 
 def _require_intact(examination: Examination, *, subject: str) -> DatabaseStatus:
-    """Return the database's status. Raises SnapshotDamaged, describing the first error, if it is damaged."""
     if examination.status is None or not examination.is_intact:
         first = examination.errors[0] if examination.errors else None
         details = (
@@ -445,7 +421,6 @@ def _unusable_source_error(message: str, *, subject: str) -> SnapshotDamaged:
 def _fetched_facts(
     execution: RecoveryExecution, path: Path, examination: Examination, status: DatabaseStatus, *, digest: Digest
 ) -> StepFacts:
-    """Return the properties of the source database that later steps read from the journal."""
     facts: StepFacts = {
         "digest": str(digest),
         "size_bytes": execution.workspace.size_bytes(path),
@@ -468,5 +443,4 @@ def _fetched_facts(
 
 
 def planned_bump(execution: RecoveryExecution) -> int | None:
-    """Return the planned revision bump, or None if the plan builds no data directories."""
     return next((step.bump_revision for step in execution.plan.steps if isinstance(step, BuildData)), None)

@@ -83,13 +83,12 @@ _MAX_BOOTSTRAP_ATTEMPTS = 4
 _MAX_UPLOAD_ATTEMPTS = 4
 _CHUNK_BYTES = 256 << 10
 _NOT_READY_TIMEOUT_SECONDS = 120.0
-"""How long to retry a request that Talos rejects with `not ready yet`."""
 _CONNECTION_ERRORS = (MemberUnreachable, MemberTimeout, StreamBroken)
 
 
 @dataclass(frozen=True, slots=True)
 class ReadOnlyTalosNode:
-    """A `SeenNode` that inspects a node through the Talos API."""
+    """An `InspectableNode` that uses the Talos API."""
 
     name: str
     fleet: TalosFleet
@@ -107,7 +106,7 @@ class ReadOnlyTalosNode:
 
 
 class ReadOnlyTalosControlPlane:
-    """A `SeenControlPlane` for Talos. The node list is fetched on first use and cached."""
+    """An `InspectableControlPlane` for Talos that caches the node list."""
 
     platform = PLATFORM
 
@@ -151,7 +150,6 @@ def read_talos_report(node: TalosNode, *, name: str, deadline: float, for_assess
 
 
 def inspect_talos_node(execution: RecoveryExecution, name: str) -> TalosReport:
-    """Return the current state of a Talos node. Raises EtcdError if the node cannot be queried."""
     with execution.talos(name) as node:
         return read_talos_report(node, name=name, deadline=execution.limits.call_deadline, for_assessment=False)
 
@@ -164,7 +162,6 @@ def read_boot_id(execution: RecoveryExecution, name: str) -> str:
 
 
 def describe_etcd_service(talos: TalosReport) -> str:
-    """Return the state and status message of the etcd service, as reported by Talos."""
     return f"etcd is {talos.etcd.state or 'unknown'}: {talos.etcd.latest_event_message}"
 
 
@@ -190,7 +187,6 @@ def has_failed(talos: TalosReport) -> bool:
 
 
 def preflight(step: steps.TalosPreflight, execution: RecoveryExecution) -> StepFacts:
-    """Check the local machine and all Talos nodes, and return the nodes' boot IDs for the journal."""
     facts = check_local_machine(step, execution)
     with ThreadPoolExecutor(execution.limits.parallel_steps, thread_name_prefix="preflight") as pool:
         futures = {name: pool.submit(_check_node, name, step, execution) for name in step.nodes}
@@ -198,7 +194,6 @@ def preflight(step: steps.TalosPreflight, execution: RecoveryExecution) -> StepF
 
 
 def _check_node(name: str, step: steps.TalosPreflight, execution: RecoveryExecution) -> str:
-    """Check that the plan can run on the node, and return its boot ID."""
     talos = inspect_talos_node(execution, name)
     if talos.machine_type.value in ("init", "worker"):
         raise NodeFault(
@@ -219,7 +214,6 @@ def _check_node(name: str, step: steps.TalosPreflight, execution: RecoveryExecut
 
 
 def _check_container(name: str, talos: TalosReport, execution: RecoveryExecution) -> None:
-    """Raise NodeFault if the plan would wipe or reboot a node that runs in a container."""
     is_wiped = _will_be_wiped(name, execution)
     is_rebooted = any(isinstance(step, steps.TalosReboot) and step.node == name for step in execution.plan.steps)
     if talos.release.is_container and (is_wiped or is_rebooted):
@@ -233,7 +227,6 @@ def _will_be_wiped(name: str, execution: RecoveryExecution) -> bool:
 
 
 def _check_disk_space(name: str, talos: TalosReport, execution: RecoveryExecution) -> None:
-    """Raise NodeFault if the node does not have enough disk space for the snapshot and the restored data."""
     source = execution.plan.source
     size_bytes = (source.plain_size_bytes or 0) if source is not None else 0
     is_wiped = _will_be_wiped(name, execution)
@@ -289,11 +282,7 @@ def copy_data(step: steps.TalosCopyData, execution: RecoveryExecution) -> StepFa
 def _copy_file(
     step: steps.TalosCopyData, execution: RecoveryExecution, node: TalosAdmin, name: str, *, min_bytes: int
 ) -> int:
-    """Download one file from the data directory, and return its size.
-
-    Talos does not report truncated reads, so a download shorter than `min_bytes` is retried. Raises NodeFault if every
-    attempt is truncated.
-    """
+    """Retry a download shorter than `min_bytes`, because Talos does not report truncated reads. Return the size."""
     path = execution.workspace.path("copies", step.node, *name.split("/"))
     size_bytes = 0
     for _ in range(_MAX_COPY_ATTEMPTS):
@@ -354,7 +343,6 @@ def reset_and_wait(name: str, labels: tuple[str, ...], execution: RecoveryExecut
 
 
 def _require_new_boot_id(execution: RecoveryExecution, name: str, *, previous: object) -> str:
-    """Return the node's boot ID. Raises `NotYet` if the node has not rebooted."""
     current_boot = read_boot_id(execution, name)
     if not current_boot or current_boot == previous:
         raise ConditionNotMet(f"{name}: the node has not rebooted")
@@ -362,7 +350,6 @@ def _require_new_boot_id(execution: RecoveryExecution, name: str, *, previous: o
 
 
 def await_ready(step: steps.TalosAwaitReady, execution: RecoveryExecution) -> StepFacts:
-    """Wait until every node is ready for bootstrap, with an empty data directory and a synchronized clock."""
 
     def check() -> StepFacts:
         for name in step.nodes:
@@ -394,8 +381,6 @@ def reboot(step: steps.TalosReboot, execution: RecoveryExecution) -> StepFacts:
 
 
 class _BootstrapState(Enum):
-    """The progress of an etcd restore on a Talos node."""
-
     HEALTHY = auto()
     RESTORING = auto()
     FAILED = auto()
@@ -456,7 +441,6 @@ def _raise_if_container(name: str, execution: RecoveryExecution) -> None:
 
 
 def _bootstrap_state(talos: TalosReport, execution: RecoveryExecution) -> _BootstrapState:
-    """Return the node's restore state. Raises `NotYet` if it is booting or its data directory cannot be read."""
     if talos.has_data is None or not talos.etcd.state:
         raise ConditionNotMet(f"{talos.address} is not responding")
     if talos.has_data is False:
@@ -490,7 +474,6 @@ def _check_other_nodes_empty(step: steps.TalosBootstrap, execution: RecoveryExec
 
 
 def _upload(step: steps.TalosBootstrap, execution: RecoveryExecution) -> int:
-    """Upload the prepared snapshot, retrying after connection errors, and return the number of attempts."""
     database = built_directory(execution, step.member) / MEMBER_DATABASE_PATH
     size_bytes = execution.workspace.size_bytes(database)
     if size_bytes is None:
@@ -519,7 +502,6 @@ def _upload(step: steps.TalosBootstrap, execution: RecoveryExecution) -> int:
 
 
 def _snapshot_chunks(database: Path, execution: RecoveryExecution) -> Iterator[bytes]:
-    """Yield the database in chunks, followed by the SHA-256 trailer that a restore requires."""
     sha256 = hashlib.sha256()
     with database.open("rb") as file:
         while chunk := file.read(_CHUNK_BYTES):
@@ -550,7 +532,6 @@ def _request_bootstrap(step: steps.TalosBootstrap, execution: RecoveryExecution)
 
 
 def _retry_while_not_ready(action: Callable[[], None], execution: RecoveryExecution) -> None:
-    """Call `action`, retrying for a limited time while Talos reports that the node is not ready."""
     clock = execution.context.clock
     expires_at = clock.monotonic() + _NOT_READY_TIMEOUT_SECONDS
     while True:
@@ -563,7 +544,10 @@ def _retry_while_not_ready(action: Callable[[], None], execution: RecoveryExecut
 
 
 def _check_restored(step: steps.TalosBootstrap, execution: RecoveryExecution, *, boot: str) -> None:
-    """Raise `NotYet` unless etcd is healthy or a reboot canceled the restore. Raises NodeFault if it failed."""
+    """Raise `ConditionNotMet` unless etcd is healthy or a reboot canceled the restore.
+
+    Raises NodeFault if the restore failed.
+    """
     talos = inspect_talos_node(execution, step.node)
     if has_failed(talos):
         raise NodeFault(
@@ -581,7 +565,6 @@ def _check_restored(step: steps.TalosBootstrap, execution: RecoveryExecution, *,
 
 
 def _verify_member(step: steps.TalosBootstrap, execution: RecoveryExecution) -> StepFacts:
-    """Return the running member's details. Raises VerificationFailed if its ID does not match the plan."""
     with execution.talos(step.node) as node:
         status = node.etcd_status(deadline=execution.limits.call_deadline)
     member_id = format_etcd_id(status.member_id)

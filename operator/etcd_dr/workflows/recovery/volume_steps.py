@@ -105,10 +105,7 @@ def _retry_until_done(action: Callable[[], str], execution: RecoveryExecution) -
 
 
 def _label(step: steps.CheckVolumes, node: str) -> str:
-    """Return the label of a node's volumes.
-
-    Do not change its format, because an abort searches stored journals for it.
-    """
+    """Do not change this format, because an abort searches stored journals for it."""
     return f"{' and '.join(step.volumes[node])} of {node}"
 
 
@@ -152,10 +149,7 @@ def undo_abandon_volumes(step: steps.AbandonVolumes, execution: RecoveryExecutio
 
 
 def _set_abandoned_annotation(step: steps.AbandonVolumes, reason: str, execution: RecoveryExecution) -> StepFacts:
-    """Set or clear the annotation that marks the volumes as abandoned.
-
-    Errors are only logged, so that a missing permission to patch volumes does not fail the recovery.
-    """
+    """Only log errors, so that a missing permission to patch volumes does not fail the recovery."""
     try:
         with _open_volumes(execution) as volumes:
             for name in step.volumes:

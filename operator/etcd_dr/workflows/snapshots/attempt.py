@@ -40,8 +40,6 @@ from etcd_dr.workflows.transfer import BLOCK_BYTES, SnapshotUploader, StoredCopy
 
 
 class AttemptDependencies(Protocol):
-    """Dependencies for streaming a snapshot from one member to the store."""
-
     @property
     def archive(self) -> Archive: ...
 
@@ -74,10 +72,7 @@ class MemberGuard:
 
     @contextmanager
     def hold(self, cluster_id: int, member_id: int, *, operation: str, subject: str) -> Iterator[None]:
-        """Reserve a member for an operation.
-
-        Raises Busy, which names the other operation, if it is already reserved.
-        """
+        """Reserve a member for an operation. Raises Busy if it is already reserved."""
         key = (cluster_id, member_id)
         with self._mutex:
             other = self._operations.get(key)
@@ -137,20 +132,17 @@ class BlockRelay:
         self._is_abandoned = False
 
     def append(self, block: bytes | bytearray | memoryview) -> None:
-        """Write a block and make it available to the reader. Raises LocalStorageFull if it does not fit."""
         self._scratch.append(block)
         with self._changed:
             self._written += len(block)
             self._changed.notify()
 
     def finish(self) -> None:
-        """Signal that all blocks have been appended."""
         with self._changed:
             self._is_finished = True
             self._changed.notify()
 
     def release(self) -> None:
-        """Allow a paused reader to start."""
         with self._changed:
             self._is_paused = False
             self._changed.notify()
@@ -195,8 +187,6 @@ class ReceivedSnapshot:
 
 @dataclass(slots=True)
 class SnapshotAttempt:
-    """An attempt to take a snapshot from one member."""
-
     dependencies: AttemptDependencies
     hooks: SnapshotHooks
     snapshot_id: SnapshotId
@@ -206,7 +196,6 @@ class SnapshotAttempt:
     _early_hash: Future[LiveHash] | None = None
 
     def run(self) -> ReceivedSnapshot:
-        """Receive, upload and verify the snapshot. On failure, remove any data that was written."""
         status = self.candidate.status
         endpoint = self.candidate.observed.endpoint
         with (
@@ -337,7 +326,6 @@ class SnapshotAttempt:
             )
 
     def _early_witness(self) -> ObservedMember | None:
-        """Choose the member to hash during the transfer: preferably another follower, or the source if it is alone."""
         limits = self.dependencies.limits
         source = self.candidate.status
         if not limits.hash_live_members or limits.hashed_by == "copy":

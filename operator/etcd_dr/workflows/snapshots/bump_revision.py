@@ -45,8 +45,6 @@ _PLACEHOLDER_PEER_URLS = ("http://localhost:2380",)
 
 
 class SingleMemberRestoreDependencies(Protocol):
-    """Dependencies for restoring a snapshot as a single-member cluster."""
-
     @property
     def context(self) -> Context: ...
 
@@ -55,8 +53,6 @@ class SingleMemberRestoreDependencies(Protocol):
 
 
 class RevisionBumpDependencies(SingleMemberRestoreDependencies, Protocol):
-    """Dependencies for downloading a snapshot and bumping its revision."""
-
     @property
     def archive(self) -> Archive: ...
 

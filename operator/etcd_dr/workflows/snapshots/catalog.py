@@ -1,19 +1,15 @@
 """Reads a cluster's catalog: its snapshots with their verification results, pins and signature status.
 
-One listing finds all objects. Records that are not in the index are then read in parallel, and immutable records are
-cached. An unreadable record does not hide other snapshots. To keep `snapshot list` fast, this module must not import
-numpy or the code that takes snapshots.
+An unreadable record does not hide other snapshots. To keep `snapshot list` fast, this module must not import numpy or
+the code that takes snapshots.
 
 If trusted signers are configured, all manifests are checked together, because signed manifests reference earlier ones.
-Anyone with write access could forge an unsigned record. Untrusted snapshots are therefore listed separately
-(`Catalog.unsigned`), and an untrusted verification result cannot mark a trusted snapshot as verified. A failed result
-always counts.
+Anyone with write access could forge an unsigned record, so untrusted snapshots are listed separately, and an untrusted
+result cannot verify a trusted snapshot. A failed result always counts.
 
-A snapshot has vanished (`Catalog.vanished`) if its manifest is missing or was replaced, and there is no signed removal
-record. The expected snapshots are known from signed manifests, `newest.json` and earlier listings by this process.
-Snapshots signed by a key that is no longer trusted are ignored. The check takes one request for `newest.json` and one
-for each missing snapshot, most of which were pruned. A snapshot that is committed during the listing may be referenced
-but not listed, so its absence is confirmed before it is reported.
+A snapshot has vanished if its manifest is missing or was replaced without a signed removal record. The expected
+snapshots are known from signed manifests, `newest.json` and earlier listings. Snapshots signed by a key that is no
+longer trusted are ignored. Each absence is confirmed, because the snapshot may have been committed during the listing.
 """
 
 from __future__ import annotations
@@ -128,7 +124,6 @@ def read_catalog(
 
 
 def _read_entries(reader: FolderReader, folders: list[SnapshotFolder]) -> list[FolderEntry]:
-    """Return an entry for each folder, reading from the store only if the index has none."""
     indexed = find_index_entries(reader.records.archive, folders, now=reader.now)
     unindexed = [folder for folder, entry in zip(folders, indexed, strict=True) if not entry]
     loaded = iter(reader.records.read_all(reader.read, unindexed))
@@ -155,11 +150,7 @@ def _manifest_digests(
 
 
 def _newest_folders(folders: list[SnapshotFolder], count: int, now: datetime) -> list[SnapshotFolder]:
-    """Return the folders that may contain the newest `count` snapshots.
-
-    Folders with the same timestamp as the oldest selected folder, or with a future timestamp, are also included. Their
-    order can be determined only from their manifests.
-    """
+    """Include folders with a tied or future timestamp, because only their manifests determine their order."""
     past_folders = [folder for folder in folders if not is_in_future(folder.snapshot_id.taken_at, now=now)]
     if not 0 < count < len(past_folders):
         return folders if count else []
@@ -212,8 +203,6 @@ def _read_last_recovery(archive: Archive) -> RecoveredSnapshot | None:
 
 @dataclass(slots=True)
 class _SnapshotReferences:
-    """The snapshots that signed records refer to."""
-
     keys: dict[str, str] = field(default_factory=dict)
     """The signing key of each referenced manifest, by digest."""
     by_id: dict[str, tuple[str, str, str]] = field(default_factory=dict)
@@ -228,10 +217,6 @@ class _SnapshotReferences:
 def _find_vanished(
     records: RecordReader, references: _SnapshotReferences, listed: Mapping[str, str | None]
 ) -> tuple[VanishedSnapshot, ...]:
-    """Return the snapshots that are missing without a signed removal record, oldest first.
-
-    `listed` is the result of `_manifest_digests`.
-    """
     archive = records.archive
     signatures = archive.store.signatures
     cache = archive.cache

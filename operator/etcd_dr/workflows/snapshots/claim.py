@@ -111,10 +111,7 @@ def allowed_cluster_ids(archive: Archive, live: LiveCluster, *, requested_id: in
 def claim_by_id(
     cluster_id: int, *, claimed_by: str, accept_new_cluster_id: bool, dependencies: VerifyDependencies
 ) -> PrefixClaim:
-    """Claim the prefix if the cluster ID is known or accepted.
-
-    Otherwise, defer the decision to `PrefixClaim.confirm`.
-    """
+    """Claim the prefix if the cluster ID is known or accepted, or else defer to `PrefixClaim.confirm`."""
     claim = PrefixClaim(dependencies, cluster_id, claimed_by, accept_new_cluster_id)
     try:
         marker = _claim_and_log(dependencies.archive, cluster_id, claimed_by=claimed_by, accept=accept_new_cluster_id)
@@ -160,10 +157,9 @@ class PrefixClaim:
     warnings: tuple[str, ...] = ()
 
     def confirm(self, plain: Path, content: ClusterFingerprint | None) -> tuple[str, ...]:
-        """Confirm ownership by comparing an intact database with the stored snapshots, and return any warnings.
+        """Confirm ownership by comparing an intact database with the stored snapshots.
 
-        If the content matches, an unknown ID is added to the marker. Raises ForeignCluster if the content belongs to
-        another cluster, or if the ID is unknown and the comparison is inconclusive.
+        Return any warnings, or raise ForeignCluster.
         """
         if self.accept_new_cluster_id:
             return ()
@@ -261,7 +257,7 @@ class PrefixClaim:
 def _foreign_cluster_error(
     message: str, archive: Archive, context: Mapping[str, str], signature_warning: str = ""
 ) -> ForeignCluster:
-    """Return a ForeignCluster error with a hint for each possible cause, because only the user knows which applies."""
+    """Give a hint for each possible cause, because only the user knows which applies."""
     return ForeignCluster(
         message,
         subject=archive.store.url(archive.layout.root),

@@ -41,8 +41,6 @@ from etcd_dr.workflows.archive import Archive, read_unreferenced_snapshots, reco
 
 
 class StoreCheckDependencies(Protocol):
-    """Dependencies for checking that a snapshot can be encoded and stored."""
-
     @property
     def archive(self) -> Archive: ...
 
@@ -127,11 +125,7 @@ def _write_verification(archive: Archive, snapshot_id: SnapshotId, verification:
 def record_verifications(
     archive: Archive, snapshot_id: SnapshotId, verifications: Sequence[Verification]
 ) -> StoreError | None:
-    """Store the conclusive verification results, and return the error if a write fails.
-
-    The error is returned instead of raised, so that the caller can report the results even if the store is read-only,
-    full or unreachable.
-    """
+    """Store the conclusive results. A store error is returned, so that the caller can still report them."""
     try:
         for verification in verifications:
             if verification.result is not VerificationResult.INCONCLUSIVE:
@@ -151,11 +145,10 @@ def discard_folder(archive: Archive, snapshot_id: SnapshotId) -> None:
 def database_facts(
     status: DatabaseStatus, *, size_bytes: int, misrecorded: Iterable[MisrecordedMember] = ()
 ) -> DatabaseFacts:
-    """Convert a database status to the `database` section of a manifest.
+    """Build a manifest's `database` section. `size_bytes` is the unencrypted size, including the checksum.
 
-    `size_bytes` is the size of the unencrypted file, including its checksum. `misrecorded` lists the members that the
-    database records incorrectly. The revision is the one that etcd reports after loading the file, which can be higher
-    than the last record after a compaction.
+    The revision is the one that etcd reports after loading the file, which can exceed the last record's after a
+    compaction.
     """
     hash_kv = None
     if status.hash_kv is not None:
@@ -199,7 +192,6 @@ def stored_usage(
 
 
 def topology_of(members: Iterable[Member]) -> tuple[TopologyMember, ...]:
-    """Convert members to the format that manifests use."""
     return tuple(
         TopologyMember(
             id=format_etcd_id(member.id),

@@ -59,10 +59,9 @@ class PlainFile:
 def verify_intact(
     file: PlainFile, *, trailer_verified: bool, context: Context, with_usage: bool = False
 ) -> tuple[Verification, DatabaseStatus | None]:
-    """Check the file's integrity. Return the result and, if the database is intact, its status.
+    """Return the result of the integrity check and, if the database is intact, its status.
 
-    Set `trailer_verified` if the trailing checksum was already checked during streaming. Damage is reported in the
-    result. Raises FileUnreadable or Cancelled.
+    Set `trailer_verified` if the trailing checksum was already checked during streaming.
     """
     at = context.clock.now()
     examination = boltdb.examine(
@@ -120,11 +119,7 @@ def request_hash(
     call_deadline: float,
     catch_up_first: bool = False,
 ) -> LiveHash:
-    """Request a member's hash at `revision`, or at its current revision if `revision` is 0.
-
-    The member is blocked while it computes the hash. If `catch_up_first` is set, a linearizable read first ensures that
-    the member is up to date, which requires quorum.
-    """
+    """Request a member's hash at `revision` (0 for the current revision). `catch_up_first` requires quorum."""
     connection.pin(observed.id)
     try:
         if catch_up_first:
@@ -152,12 +147,9 @@ def verify_consistent(
     context: Context,
     early: Callable[[], LiveHash] | None = None,
 ) -> Verification:
-    """Compare the hash of an intact snapshot file with the hashes of live members.
+    """Compare an intact file's hash with the members of `cluster_id`, reporting their errors in the result.
 
-    `source_id` is the member that provided the snapshot, or 0 if it is unknown. `early` waits for the hash that was
-    requested during streaming. Only members of `cluster_id` are queried, and their errors are reported in the result.
-
-    Raises SnapshotDamaged or FileUnreadable if the file cannot be hashed, or Cancelled.
+    `source_id` is 0 if the source member is unknown. `early` waits for the hash that was requested during streaming.
     """
     at = context.clock.now()
     witnesses = choose_witnesses(
@@ -198,8 +190,6 @@ def verify_consistent(
 
 @dataclass(slots=True)
 class _LiveHashComparison:
-    """Compares a snapshot file's hash with live members and collects the results."""
-
     file: PlainFile
     status: DatabaseStatus
     live: LiveCluster
@@ -213,7 +203,6 @@ class _LiveHashComparison:
     problems: list[str] = field(default_factory=list)
 
     def query_members(self) -> None:
-        """Query the members one at a time until enough hashes have been compared."""
         for observed in self.witnesses.in_order:
             if len(self.results) >= self.witnesses.wanted and self._has_required_witness():
                 return
@@ -271,7 +260,6 @@ class _LiveHashComparison:
         return True
 
     def _hash_at(self, revision: int, compact_revision: int) -> HashKv:
-        """Return the file's hash. Raises RevisionUnavailable if the file does not cover these revisions."""
         revisions = (revision, compact_revision)
         precomputed = self.status.hash_kv
         if precomputed is not None and revisions == (precomputed.revision, precomputed.compact_revision):
@@ -288,7 +276,6 @@ class _LiveHashComparison:
         return self.file_hashes[revisions]
 
     def _describe_skipped_leader(self) -> Iterator[str]:
-        """Yield an explanation if the leader was skipped."""
         if self.witnesses.skipped_leader is not None:
             yield (
                 f"skipped the leader {self.witnesses.skipped_leader.label} to avoid blocking writes while hashing: the "
@@ -321,7 +308,6 @@ class _LiveHashComparison:
 
 
 def _describe_witnesses(witnesses: Sequence[HashKvWitness]) -> str:
-    """Return the member names grouped by revision, such as "m2 and m3 at revision 851 (never compacted)"."""
     members_by_revision: dict[str, list[str]] = {}
     for witness in witnesses:
         members_by_revision.setdefault(format_revisions(witness), []).append(witness.member)

@@ -30,8 +30,6 @@ _MAX_ATTEMPTS = 3
 
 
 class DisasterCopyDependencies(Protocol):
-    """Dependencies for copying database files from Talos nodes."""
-
     @property
     def context(self) -> Context: ...
 
@@ -47,8 +45,6 @@ class DisasterCopyDependencies(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class BestCopy:
-    """The selected database copy and its local path, with the results from all nodes."""
-
     path: Path
     chosen: DatabaseCopy
     copies: tuple[DatabaseCopy, ...]
@@ -56,11 +52,7 @@ class BestCopy:
 
 @contextmanager
 def open_best_copy(addresses: Sequence[str], *, dependencies: DisasterCopyDependencies) -> Iterator[BestCopy]:
-    """Yield the most up-to-date intact copy of the database, and remove it on exit.
-
-    Raises AccessDenied if all nodes deny access, NoUsableMember if no node has an intact copy, and LocalStorageFull if
-    not even one copy fits.
-    """
+    """Yield the most up-to-date intact copy, and remove it on exit. Raises NoUsableMember if no copy is intact."""
     copies: list[DatabaseCopy] = []
     denials: list[AccessDenied] = []
     best: tuple[DatabaseCopy, Path] | None = None

@@ -1,20 +1,18 @@
 """Runs a restore drill: restores a snapshot, starts a real etcd on it, and compares its data with the snapshot.
 
-1. Download and decode the snapshot, or use the scratch copy of a snapshot that was just taken.
-2. Verify the pages and the checksum. Record the environment that the snapshot expects, and test the API server's
-   encryption keys.
-3. Restore the snapshot with etcd's tool, as a single member with a unique cluster token.
+1. Fetch the snapshot.
+2. Verify the file.
+3. Restore it as a single member with a unique cluster token.
 4. Start etcd on the loopback interface.
-5. Compare the HashKV, the revision, the key count and a sample of keys (`MemberComparison`).
-6. If a restore point is requested, apply the change log to the same copy and repeat steps 3 to 5. If the next snapshot
-   is close, continue up to it and compare its HashKV.
-7. Record a passed or failed `restorable` verification, with the duration of each phase.
+5. Compare the data (`MemberComparison`).
+6. If a restore point is requested, apply the change log and repeat steps 3 to 5.
+7. Record the `restorable` verification.
 
 The snapshot is always tested alone first, because retention and older releases rely on that result. A failure in step 6
-is recorded separately in `drill.moment`, and does not mark the snapshot as damaged.
+is recorded in `drill.moment`, and does not mark the snapshot as damaged.
 
-All files are in one directory, which is always removed. If etcd rejects the data, the drill fails. Problems unrelated
-to the snapshot, such as a missing tool or key, a full disk or a cancellation, raise an error and are not recorded.
+The drill's files are always removed. Problems unrelated to the snapshot, such as a missing key or a full disk, raise an
+error and are not recorded.
 """
 
 from __future__ import annotations
@@ -78,8 +76,6 @@ _MAX_CATCH_UP_BYTES = 32 << 20
 
 
 class DrillDependencies(ApplyChangesDependencies, KeyFileDependencies, SingleMemberRestoreDependencies, Protocol):
-    """Dependencies for running a restore drill."""
-
     @property
     def directories(self) -> ScratchDirectories: ...
 
@@ -112,7 +108,6 @@ class DrillOutcome:
 
     @property
     def store_error_message(self) -> str | None:
-        """The error message if the verification could not be stored, or None otherwise."""
         return str(self.store_error) if self.store_error is not None else None
 
     @property
@@ -121,7 +116,6 @@ class DrillOutcome:
 
     @property
     def failed_restore_point(self) -> PointInTimeDrillResult | None:
-        """The result of the point-in-time restore if it failed, or None otherwise."""
         restore_point = self.record.moment
         return (
             restore_point if restore_point is not None and restore_point.result is VerificationResult.FAILED else None
@@ -139,17 +133,10 @@ def drill_restore(
     record: bool = True,
     server: EtcdVersion | None = None,
 ) -> DrillOutcome:
-    """Run a restore drill on a snapshot and return the result.
+    """Run a restore drill on a snapshot.
 
-    Args:
-        objective: The recovery time objective (RTO).
-        scratch: An unencrypted local copy of the snapshot to use instead of downloading it.
-        restore_point: A point in time after the snapshot to test as well.
-        record: Whether to store a conclusive result. A failed write is reported in the outcome.
-        server: A different etcd version to test, such as before an upgrade. The result is then never stored.
-
-    Raises ToolMissing, ToolFailed, LocalStorageFull, IdentityMissing, DecryptionFailed, UnsupportedFormat, StoreError,
-    Cancelled, or an EtcdError from the temporary member.
+    `objective` is the RTO. `scratch` is an unencrypted local copy to use instead of a download. `server` selects a
+    different etcd version to test, in which case the result is never stored.
     """
     release = server or server_version(snapshot.manifest)
     drill = _Drill(snapshot, dependencies, settings, release, objective, scratch, restore_point)
@@ -457,7 +444,6 @@ def _compare_with_next(
 
 
 def _as_snapshot(snapshot: Snapshot, revision: int, at: datetime) -> Snapshot:
-    """Return a copy of `snapshot` with a later revision and time, to use as the base for further changes."""
     manifest = snapshot.manifest
     database = manifest.database.replace(revision=revision)
     return snapshot.with_records(manifest=manifest.replace(database=database, taken_at=at))

@@ -34,10 +34,9 @@ _EVENTS = b"/events/"
 def find_expectations(
     plain: Path, *, cluster: str, login: EtcdLogin | None, context: Context, known: Expectations | None = None
 ) -> Expectations:
-    """Return the environment that an intact database expects, merged with the previously `known` expectations.
+    """Merge an intact database's expectations with `known`. Only Cancelled propagates.
 
-    `cluster` is the cluster's name in the store. If `login` is None, no credentials are tested. Cancelled is the only
-    error that propagates.
+    If `login` is None, no credentials are tested.
     """
     uids: set[str] = set()
     inventory, events = _try_or_log(lambda: _scan_objects(plain, uids, context), context) or (None, None)
@@ -101,11 +100,7 @@ def read_users(plain: Path) -> tuple[StoredUser, ...] | None:
 
 
 def _try_login(plain: Path, login: EtcdLogin | None) -> KnownUsers | None:
-    """Return the database's users and the result of testing `login`, or None if authentication is disabled.
-
-    The login is not tested if its password cannot be read. Raises SnapshotDamaged or FileUnreadable if the database
-    cannot be read.
-    """
+    """Return None if authentication is disabled. The login is not tested if its password cannot be read."""
     users = read_users(plain)
     if users is None:
         return None
@@ -116,7 +111,6 @@ def _try_login(plain: Path, login: EtcdLogin | None) -> KnownUsers | None:
 
 
 def evaluate_login(users: tuple[StoredUser, ...], login: EtcdLogin) -> LoginResult:
-    """Test the configured login against `users`. Raises ConfigError if the password cannot be read."""
     user = find_user(users, login.in_use.user)
     if user is None:
         return LoginResult.NO_USER

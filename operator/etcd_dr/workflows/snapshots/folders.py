@@ -1,11 +1,9 @@
 """Lists snapshot folders and reads the records in them.
 
-- Only the newest verification result of each level is read, unless it is inconclusive or an untrusted pass. In that
-  case, older results are read too.
-- The store's contents are untrusted, and one bad folder never hides the others. An invalid folder name, or an invalid
-  or misplaced manifest, produces an `UnreadableEntry`. A folder without a manifest produces an `UncommittedEntry`. An
-  invalid verification result is reported. An invalid pin still protects its snapshot.
-- The listing is used to check that the data object exists and has the expected size. Its content is not read.
+- Only the newest verification result of each level is read, unless it is inconclusive or an untrusted pass.
+- The store's contents are untrusted, and one bad folder never hides the others. An invalid pin still protects its
+  snapshot.
+- Only the existence and size of the data object are checked.
 - An object that is deleted between the listing and the read is skipped.
 """
 
@@ -74,7 +72,6 @@ class SnapshotFolder:
 
     @property
     def verifications(self) -> Iterator[tuple[VerificationName, StoreEntry]]:
-        """The folder's verification objects with their parsed names. Objects with invalid names are skipped."""
         for stored in self.objects:
             if stored.key.startswith(VERIFICATIONS_FOLDER, self.prefix_length):
                 with suppress(ValueError):
@@ -82,7 +79,6 @@ class SnapshotFolder:
 
 
 def list_folders(archive: Archive) -> tuple[list[SnapshotFolder], list[UnreadableEntry]]:
-    """Return the snapshot folders in chronological order, and the entries whose names are not valid snapshot IDs."""
     folders: dict[str, SnapshotFolder] = {}
     invalid: dict[str, UnreadableEntry] = {}
     prefix = archive.layout.snapshots
@@ -104,12 +100,10 @@ def list_folders(archive: Archive) -> tuple[list[SnapshotFolder], list[Unreadabl
 
 
 def list_uncommitted(archive: Archive) -> tuple[UncommittedEntry, ...]:
-    """Return the snapshot folders that have no manifest, without reading any objects."""
     return uncommitted_entries(list_folders(archive)[0])
 
 
 def uncommitted_entries(folders: list[SnapshotFolder]) -> tuple[UncommittedEntry, ...]:
-    """Return a summary of each folder that has no manifest."""
     return tuple(
         UncommittedEntry(
             name=folder.name,
@@ -123,7 +117,6 @@ def uncommitted_entries(folders: list[SnapshotFolder]) -> tuple[UncommittedEntry
 
 
 def parse_folder_name(name: str) -> SnapshotId | None:
-    """Parse a folder name as a snapshot ID, or return None if it is invalid."""
     try:
         return SnapshotId.parse(name)
     except ValueError:
@@ -158,11 +151,8 @@ class FolderEntry(NamedTuple):
 
 @dataclass(slots=True)
 class _FolderVerifications:
-    """The verification results that determine the state of one snapshot."""
-
     results: list[Verification] = field(default_factory=list)
     unsigned: list[Verification] = field(default_factory=list)
-    """The subset of `results` that has no trusted signature."""
     unreadable: list[UnreadableEntry] = field(default_factory=list)
     has_missing: bool = False
 

@@ -1,11 +1,7 @@
 """Finds snapshots that are hidden by delete markers in a versioned bucket.
 
-1. Check whether the bucket is versioned. If it is not, stop.
-2. List the names of all snapshot folders that have any version. If all of them are complete, stop.
-3. List the removal records, to exclude the snapshots that etcd-dr deleted.
-4. List the versions of the remaining folders.
-
-Steps 2 and 3 each take one request per 1,000 snapshots.
+Listing the folder names and the removal records each takes one request per 1,000 snapshots. The search then examines
+the incomplete folders that etcd-dr did not delete.
 """
 
 from __future__ import annotations
@@ -29,10 +25,9 @@ _FOLDERS_PER_PAGE = 100
 
 
 def with_hidden_snapshots(archive: Archive, catalog: Catalog, folders: Sequence[SnapshotFolder]) -> Catalog:
-    """Return a copy of the catalog that includes the hidden snapshots, or the failure that prevented the search.
+    """Return the catalog with its hidden snapshots. `folders` is the listing that it was read from.
 
-    `folders` is the listing that the catalog was read from. Store errors are not raised, because the listed snapshots
-    remain usable.
+    Store errors are recorded instead of raised, because the listed snapshots remain usable.
     """
     bucket = archive.store
     if not isinstance(bucket, BucketStore):
@@ -48,7 +43,6 @@ def with_hidden_snapshots(archive: Archive, catalog: Catalog, folders: Sequence[
 
 
 def check_version_listing(archive: Archive) -> HiddenCheckFailure | None:
-    """Try to list object versions, which is required to detect hidden snapshots. Return the failure, if any."""
     bucket = archive.store
     is_versioned = None
     try:

@@ -109,7 +109,6 @@ def extend_index(archive: Archive, folders: Sequence[SnapshotFolder], *, now: da
 
 
 def rebuild_index(archive: Archive) -> None:
-    """Rebuild the in-memory index from the records in the store. Raises StoreError or Cancelled."""
     now = archive.context.clock.now()
     state = archive.cache.index
     older = _list_committed(archive)[:-UNINDEXED_NEWEST_COUNT]
@@ -123,12 +122,10 @@ def rebuild_index(archive: Archive) -> None:
 
 
 def should_store_index(archive: Archive) -> bool:
-    """Return whether the in-memory index has enough unsaved entries to justify a write."""
     return archive.cache.index.unsaved_count >= MIN_INDEX_ENTRIES
 
 
 def store_index(archive: Archive) -> None:
-    """Write the in-memory index to the store if it has enough unsaved entries and readers would trust it."""
     state = archive.cache.index
     signatures = archive.store.signatures
     key = archive.layout.index
@@ -151,7 +148,6 @@ def store_index(archive: Archive) -> None:
 
 
 def update_index(archive: Archive) -> None:
-    """Update the stored index after a command has changed the snapshots. Any EtcdDrError is suppressed."""
     with suppress(EtcdDrError):
         committed = _list_committed(archive)
         if len(committed) >= UNINDEXED_NEWEST_COUNT + MIN_INDEX_ENTRIES and _may_store(archive):
@@ -175,11 +171,7 @@ def _list_committed(archive: Archive) -> list[SnapshotFolder]:
 
 
 def _current_index(archive: Archive, now: datetime) -> CatalogIndex:
-    """Return the in-memory index, loading it from the store on first use.
-
-    An index with a future timestamp is discarded, because the clock skew correction of its records depends on the
-    current time.
-    """
+    """Discard an index with a future timestamp, because its clock skew corrections depend on the current time."""
     state = archive.cache.index
     with state.lock:
         if state.current is None or is_in_future(state.current.at, now=now):
@@ -201,7 +193,6 @@ def _read_stored_index(archive: Archive, now: datetime) -> tuple[LoadedRecord[In
 
 
 def _folders_to_index(folders: Sequence[SnapshotFolder], excluded_digests: Container[str]) -> list[SnapshotFolder]:
-    """Return the unpinned folders that have a data object and whose digest is not in `excluded_digests`."""
     return [
         folder
         for folder in folders
@@ -262,7 +253,6 @@ class _SignerReader(RecordReader):
 def _build_entry(
     folder_entry: FolderEntry, folder: SnapshotFolder, records: _SignerReader, now: datetime
 ) -> tuple[IndexEntry, SnapshotRecords] | None:
-    """Return a snapshot's index entry and records, or None if the snapshot cannot be indexed."""
     snapshot = folder_entry.snapshot
     signers = records.signers.pop(folder.name, {})
     if snapshot is None or folder_entry.manifest is None:

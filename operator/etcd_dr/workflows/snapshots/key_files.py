@@ -32,8 +32,6 @@ _HEAD_BYTES = 256
 
 
 class KeyFileDependencies(Protocol):
-    """Dependencies for testing the API server's encryption keys against a stored snapshot."""
-
     @property
     def archive(self) -> Archive: ...
 
@@ -112,10 +110,7 @@ def try_key_files(
 def try_stored_key_files(
     plain: Path, manifest: Manifest, *, dependencies: KeyFileDependencies
 ) -> tuple[KeyFileTrial, ...]:
-    """Run `try_key_files` on a local copy of a stored snapshot.
-
-    If the snapshot's companion files cannot be read, the results recorded in the manifest are returned instead.
-    """
+    """Run `try_key_files`, or return the manifest's results if the companion files cannot be read."""
     files: Sequence[CompanionFile] = ()
     if dependencies.key_files is None:
         return manifest.key_files
@@ -135,7 +130,6 @@ def try_stored_key_files(
 
 
 def _sample_encrypted_values(plain: Path, context: Context, *, is_quick: bool) -> Sequence[_EncryptedSample]:
-    """Return the newest encrypted values for each combination of resource kind and encryption key."""
     samples: list[_EncryptedSample] = []
     counts: Counter[tuple[bytes, str]] = Counter()
     sampled_prefixes: dict[bytes, tuple[bytes, ...]] = {}

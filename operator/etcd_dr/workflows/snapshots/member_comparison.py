@@ -44,7 +44,7 @@ class MemberComparison:
     stop: Callable[[], object]
 
     def run(self, *, sample: int, rng: random.Random) -> tuple[list[DrillCheck], int]:
-        """Run all comparisons. Return their results and the number of sampled keys. Raises EtcdError."""
+        """Return the comparison results and the number of sampled keys."""
         revision = self.status.current_revision
         checks = [self._check_manifest(), self._check_revision(), self._check_hash()]
         self.stop()
@@ -109,10 +109,9 @@ class MemberComparison:
         return self.running.member.hash_kv(revision=CURRENT_REVISION, deadline=self.deadline)
 
     def _check_key_count(self, *, has_marker: bool) -> DrillCheck:
-        """Compare the key counts of the member and the snapshot.
+        """A revision bump creates an empty marker record.
 
-        `has_marker` is true if the file contains the empty record that a revision bump creates. The file's live key
-        count includes that record, as etcdutl's does, but a Range request never returns it.
+        The file's key count includes it, as etcdutl's does, but Range never returns it.
         """
         actual = self.running.admin.count_keys(revision=self.status.current_revision, deadline=self.deadline)
         expected = self.status.live_key_count
@@ -134,10 +133,6 @@ def _iter_key_records(path: Path, stop: Callable[[], object]) -> Iterator[tuple[
 
 
 def _sample_keys(path: Path, *, count: int, rng: random.Random, stop: Callable[[], object]) -> tuple[bytes, ...]:
-    """Return up to `count` sorted keys, chosen by uniform reservoir sampling of the file's records.
-
-    Raises SnapshotDamaged or FileUnreadable.
-    """
     chosen: list[bytes] = []
     for number, (_, value) in enumerate(_iter_key_records(path, stop)):
         position = number if number < count else rng.randrange(number + 1)

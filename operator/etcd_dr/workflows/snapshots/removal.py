@@ -73,7 +73,6 @@ def pin_snapshot(archive: Archive, snapshot_id: SnapshotId, pin: Pin) -> None:
 
 
 def unpin_snapshot(archive: Archive, snapshot_id: SnapshotId) -> bool:
-    """Remove a snapshot's pin and return whether it was pinned. Raises SnapshotNotFound or ObjectLocked."""
     _require_manifest(archive, snapshot_id)
     was_pinned = is_pinned(archive, snapshot_id)
     if was_pinned:
@@ -124,10 +123,9 @@ class SnapshotDeletion:
 def delete_snapshot(
     archive: Archive, snapshot: Snapshot, catalog: Catalog, *, force: bool, by: str = ""
 ) -> SnapshotDeletion:
-    """Delete a snapshot at the request of the user `by`.
+    """Delete a snapshot for the user `by`.
 
-    Unless `force` is set, raises UsageError if `check_deletable` rejects the snapshot. Raises ObjectLocked without
-    deleting anything if an object is locked.
+    `force` skips `check_deletable`. Raises ObjectLocked if an object is locked.
     """
     if not force:
         check_deletable(archive, snapshot, catalog)
@@ -136,11 +134,7 @@ def delete_snapshot(
 
 
 def check_deletable(archive: Archive, snapshot: Snapshot, catalog: Catalog) -> None:
-    """Raise UsageError if deleting the snapshot requires `--force`.
-
-    This applies to a pinned snapshot, the newest verified snapshot, and a snapshot that marks part of the change log as
-    invalid.
-    """
+    """Raise UsageError if deleting the snapshot requires `--force`."""
     if is_pinned(archive, snapshot.id):
         message = "the snapshot is pinned"
         if snapshot.pin:
@@ -178,20 +172,14 @@ def check_deletable(archive: Archive, snapshot: Snapshot, catalog: Catalog) -> N
 
 
 def delete_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool, by: str = "") -> SnapshotDeletion:
-    """Delete a snapshot after `check_broken` confirms that its manifest is corrupt.
-
-    Raises ObjectLocked without deleting anything if an object is locked.
-    """
     reason = f"deleted on request (broken: {check_broken(archive, snapshot_id, force=force)})"
     return _delete_on_request(archive, build_minimal_removal_record(archive, snapshot_id, by=by, reason=reason))
 
 
 def check_broken(archive: Archive, snapshot_id: SnapshotId, *, force: bool) -> str:
-    """Confirm that a snapshot's manifest is corrupt, and return a description of the problem.
+    """Confirm that a snapshot's manifest is corrupt, and describe the problem.
 
-    Raises UsageError if the manifest is valid, or if the snapshot is pinned and `force` is not set. Raises
-    ManifestVersionUnknown for an unknown format, SnapshotNotFound if the manifest is missing, and StoreError if it
-    cannot be fetched.
+    Raises UsageError if the manifest is valid, or if the snapshot is pinned and `force` is not set.
     """
     problem = _find_manifest_problem(archive, snapshot_id)
     if not problem:
@@ -246,10 +234,6 @@ def _delete_on_request(archive: Archive, removal: RemovedSnapshot) -> SnapshotDe
 
 
 def delete_objects(archive: Archive, removal: RemovedSnapshot) -> SnapshotDeletion:
-    """Delete a snapshot's objects and store its removal record.
-
-    If the snapshot is locked, nothing is deleted and the result contains the lock. Raises StoreError.
-    """
     store = archive.store
     snapshot_id = SnapshotId.parse(removal.id)
     object_sizes = {stored.key: stored.size_bytes for stored in store.list(archive.layout.folder(snapshot_id))}
@@ -310,10 +294,6 @@ def _read_manifest(archive: Archive, key: str) -> bytes | None:
 def _delete_manifest_and_data(
     store: ObjectStore, manifest_key: str, data_key: str, manifest: bytes | None
 ) -> DeletionLock | None:
-    """Delete the manifest and then the data. Return the lock that prevented this, if any.
-
-    If the store rejects the deletion of the data, the manifest is written back.
-    """
     blocking_lock = _delete(store, manifest_key)
     if blocking_lock is not None:
         return blocking_lock
@@ -332,7 +312,6 @@ def _delete_manifest_and_data(
 
 
 def _delete(store: ObjectStore, key: str) -> DeletionLock | None:
-    """Delete an object. Return the lock that prevented the deletion, or None on success."""
     try:
         store.delete(key)
     except ObjectLocked as error:
@@ -370,7 +349,6 @@ def build_removal_record(snapshot: Snapshot, *, at: datetime, by: str, reason: s
 
 
 def build_minimal_removal_record(archive: Archive, snapshot_id: SnapshotId, *, by: str, reason: str) -> RemovedSnapshot:
-    """Build a removal record from the snapshot ID alone, for a snapshot without a readable manifest."""
     return RemovedSnapshot(
         id=str(snapshot_id),
         cluster=archive.cluster,
@@ -421,8 +399,7 @@ def _delete_removal_record(archive: Archive, snapshot_id: SnapshotId) -> None:
 def acknowledge_vanished(archive: Archive, snapshot_id: SnapshotId, *, by: str) -> None:
     """Write a removal record for a vanished snapshot so that it is no longer reported.
 
-    Raises UsageError if no signing key is configured, because an unsigned record would be ignored. Raises StoreError if
-    the write fails.
+    A signing key is required, because an unsigned record would be ignored.
     """
     if not archive.store.signatures.public_key:
         raise UsageError(
@@ -438,8 +415,6 @@ def acknowledge_vanished(archive: Archive, snapshot_id: SnapshotId, *, by: str) 
 
 @dataclass(frozen=True, slots=True)
 class ListedRemoval:
-    """A removal record that has been listed but not read. The snapshot ID comes from the object's name."""
-
     snapshot_id: SnapshotId
     stored: StoreEntry
 
@@ -449,7 +424,6 @@ class ListedRemoval:
 
 
 def list_removal_records(archive: Archive) -> list[ListedRemoval]:
-    """List the removal records in order of snapshot time, skipping invalid names. Raises StoreError."""
     removals = []
     folder = archive.layout.removed
     for stored in archive.store.list(folder):
@@ -461,7 +435,6 @@ def list_removal_records(archive: Archive) -> list[ListedRemoval]:
 
 
 def read_removal_records(archive: Archive, listed: Iterable[ListedRemoval]) -> tuple[CheckedRemoval, ...]:
-    """Read removal records and check their signatures, skipping missing or invalid records. Raises StoreError."""
     records = RecordReader(archive)
 
     def read(removal: ListedRemoval) -> CheckedRemoval | None:
@@ -495,7 +468,6 @@ def sweep_removal_records(archive: Archive) -> None:
 
 
 def _read_referenced_ids(archive: Archive) -> frozenset[str]:
-    """Return the IDs of the earlier snapshots that the stored manifests reference. Raises StoreUnreachable."""
     records = RecordReader(archive)
 
     def read_references(stored: StoreEntry) -> list[str]:

@@ -1,17 +1,11 @@
-"""Prunes snapshots according to the retention policy, and cleans up after interrupted uploads.
+"""Prunes snapshots and change log segments according to the retention policy.
 
-1. Compute the complete plan (`decide_retention`) before deleting anything.
-2. Check that the data of the newest verified snapshot exists and has the expected size. If not, prune nothing.
-3. Delete the snapshots, oldest first, checking again for a pin before each deletion.
-4. Delete the change log segments that are no longer needed (`prune_changes`).
+The plan is complete before anything is deleted. Nothing is pruned if the newest verified snapshot's data is missing or
+has the wrong size. Snapshots are deleted oldest first, each after another check for a pin, and segments are deleted
+last.
 
-A locked snapshot is left intact and reported. Other deletion errors may affect only one snapshot, so pruning continues,
-and the caller raises `failure` after reporting the results. Pruning stops only if the store is unreachable or
-unreadable. Completed deletions are logged, and the next run deletes the rest.
-
-The cleanup considers only this cluster's snapshot folders with valid names. They must be older than the grace period,
-because an upload in progress looks the same as an interrupted one. It checks again for a manifest just before deleting
-a folder.
+A locked snapshot is left intact and reported. Other deletion errors may affect only one snapshot, so pruning continues
+unless the store is unreachable or unreadable. The caller raises `failure` after reporting the results.
 """
 
 from __future__ import annotations
@@ -53,10 +47,9 @@ class UnprunedSnapshot:
 
 @dataclass(frozen=True, slots=True)
 class RetentionOutcome:
-    """The retention plan and the result of applying it. In a dry run, the fields describe the planned deletions.
+    """The result of pruning, or the planned deletions in a dry run.
 
-    `failure` is the first store error other than an object lock, usually a missing permission. `changes` lists the
-    deleted change log segments.
+    `failure` is the first store error other than an object lock.
     """
 
     plan: RetentionPlan
@@ -69,7 +62,6 @@ class RetentionOutcome:
 
     @property
     def locked(self) -> tuple[UnprunedSnapshot, ...]:
-        """The snapshots that were skipped because of an object lock."""
         return tuple(skipped for skipped in self.skipped if skipped.lock is not None)
 
 
@@ -216,17 +208,13 @@ def _remove_snapshots(archive: Archive, plan: RetentionPlan) -> RetentionOutcome
 
 
 def _failure_to_report(pruned: PrunedChanges, policy: RetentionPolicy) -> StoreError | None:
-    """Return the error from pruning the change log, or None if the retention policy is empty.
-
-    With an empty policy, deletion is assumed to be the job of a process with other credentials.
-    """
+    """Ignore errors if the policy is empty, because a process with other credentials is then assumed to prune."""
     return None if policy.is_empty else pruned.failure
 
 
 def add_free_space_hint(
     error: EtcdDrError, cluster: str, policy: RetentionPolicy, outcome: RetentionOutcome | None = None
 ) -> None:
-    """Add advice on freeing space to the error for a full store. `outcome` is the result of pruning, if it ran."""
     prune = f"etcd-dr snapshot prune --cluster {cluster}"
     if policy.is_empty:
         advice = hint(

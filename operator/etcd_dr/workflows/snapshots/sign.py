@@ -1,15 +1,12 @@
 """Verifies and signs snapshots that have no trusted signature.
 
-1. Read the manifest and the verification results, and compute the SHA-256 of each.
-2. Check the stored data against the manifest, and verify the database if a key can decrypt it.
-3. Write the digests to `vouched.json` and sign it. The manifest covers all other objects by digest. The signature does
-   not cover anything written after step 1.
+`vouched.json` holds the signed digests of the manifest and the verification results. They are computed before the data
+is checked, so the signature covers nothing written later. The manifest covers all other objects by digest.
 
-The new verification results are stored only if the snapshot was unverified, because each extra record slows down
-listings.
+New verification results are stored only if the snapshot was unverified, because each extra record slows down listings.
 
-If no trusted signers are configured yet, earlier unsigned deletions are signed too (`find_removed`). Otherwise, those
-snapshots would be reported as missing as soon as signers are configured.
+If no trusted signers are configured yet, earlier unsigned deletions are signed too. Otherwise, those snapshots would be
+reported as missing as soon as signers are configured.
 """
 
 from __future__ import annotations
@@ -48,7 +45,6 @@ class SigningCandidate:
 
 
 def check_signer(signatures: Signatures) -> SignatureCheck:
-    """Return the trust status of the configured signing key. Raises ConfigError if there is no signing key."""
     if not signatures.public_key:
         raise no_signing_key_error()
     return signatures.trusts(signatures.public_key) or SIGNATURE_NOT_CHECKED
@@ -88,10 +84,9 @@ def find_removed(archive: Archive, catalog: Catalog, *, by: str) -> tuple[Remove
 
 
 def _unsigned_removal(archive: Archive, name: str, *, by: str) -> RemovedSnapshot | None:
-    """Return the deletion record to sign for a snapshot, or None if it is already signed or `name` is not a valid ID.
+    """Return None if the record is already signed or `name` is invalid.
 
-    Older releases wrote no deletion records, so a missing record is created from the ID alone. Raises StoreUnreachable
-    if the store does not respond.
+    Create a missing record, because older releases wrote none.
     """
     try:
         snapshot_id = SnapshotId.parse(name)
@@ -126,7 +121,6 @@ def check_for_signing(snapshot: Snapshot, *, dependencies: VerifyDependencies) -
 
 
 def _digest_records(snapshot: Snapshot, archive: Archive) -> Mapping[str, Digest]:
-    """Return the digests of the manifest and the verification results, by path within the snapshot's folder."""
     folder = archive.layout.folder(snapshot.id)
     digests = {}
     for stored in archive.store.list(folder):
@@ -141,7 +135,6 @@ def _digest_records(snapshot: Snapshot, archive: Archive) -> Mapping[str, Digest
 
 
 def _problem(outcome: VerifyOutcome) -> str:
-    """Return the reason why the snapshot must not be signed, or an empty string if all checks passed."""
     failures = [
         verification for verification in outcome.verifications if verification.result is not VerificationResult.PASSED
     ]
@@ -153,7 +146,6 @@ def _problem(outcome: VerifyOutcome) -> str:
 
 
 def attest_snapshot(candidate: SigningCandidate, *, by: str, archive: Archive) -> None:
-    """Write a signed attestation of the candidate's digests. Raises StoreError if the write fails."""
     snapshot_id = candidate.snapshot.id
     attestation = Attestation(at=archive.context.clock.now(), by=by, objects=dict(candidate.records))
     archive.write(archive.layout.attestation(snapshot_id), attestation)

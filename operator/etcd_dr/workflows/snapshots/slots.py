@@ -103,7 +103,6 @@ class SlotArbiter:
     _first_seen: dict[str, float] = field(default_factory=dict)
 
     def acquire(self, slot: datetime, term: Term, *, lifetime: timedelta) -> ClaimedSlot | BusySlot | CompletedSlot:
-        """Claim the slot for `lifetime`, or report that it is busy or completed. Raises StoreError."""
         if slot != self._slot:
             self._slot = slot
             self._first_seen = {}
@@ -289,10 +288,7 @@ class SlotArbiter:
 
 
 def find_active_claim(archive: Archive) -> SlotClaim | None:
-    """Return an unexpired claim whose slot has no decision, or None if no scheduled snapshot is in progress.
-
-    Raises StoreError.
-    """
+    """Return an unexpired claim whose slot has no decision, if any."""
     now = archive.context.clock.now()
     store = archive.store
     claims = []
@@ -316,7 +312,6 @@ def find_active_claim(archive: Archive) -> SlotClaim | None:
 
 
 def sweep_claims(archive: Archive) -> None:
-    """Delete claims and decisions that are older than `CLAIM_RETENTION`. Raises StoreError if the listing fails."""
     now = archive.context.clock.now()
     store = archive.store
     stale = [stored.key for stored in store.list(archive.layout.claims) if now - stored.modified_at > CLAIM_RETENTION]

@@ -1,4 +1,9 @@
-"""Cleans up after interrupted snapshot uploads."""
+"""Cleans up after interrupted snapshot uploads.
+
+The cleanup considers only this cluster's snapshot folders with valid names. They must be older than the grace period,
+because an upload in progress looks the same as an interrupted one. It checks again for a manifest just before deleting
+a folder.
+"""
 
 from __future__ import annotations
 
@@ -98,7 +103,6 @@ def _find_uncommitted_folders(archive: Archive, now: datetime, grace: timedelta)
 
 
 def _remove_leftover(archive: Archive, leftover: Leftover) -> bool:
-    """Delete a leftover and return True. Return False without deleting it if the folder now has a manifest."""
     store = archive.store
     layout = archive.layout
     if leftover.upload is not None:

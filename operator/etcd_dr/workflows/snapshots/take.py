@@ -114,8 +114,6 @@ class TakeSnapshotRequest:
 
 @dataclass(frozen=True, slots=True)
 class FailedAttempt:
-    """A failed attempt to take a snapshot from one member."""
-
     member: str
     endpoint: str
     code: str
@@ -142,7 +140,6 @@ class SnapshotOutcome:
 
     @property
     def failed_verifications(self) -> tuple[Verification, ...]:
-        """The verifications that failed. Each one requires the user's attention."""
         return tuple(
             verification
             for verification in self.snapshot.verifications
@@ -153,18 +150,15 @@ class SnapshotOutcome:
 def take_snapshot(
     request: TakeSnapshotRequest, *, dependencies: TakeSnapshotDependencies, hooks: SnapshotHooks = NO_HOOKS
 ) -> SnapshotOutcome:
-    """Take, verify and commit a snapshot.
+    """Take, verify and commit a snapshot. A failed run leaves no visible snapshot.
 
-    Raises NoUsableMember (or the member's error if there is only one), SnapshotDamaged, ForeignCluster, StoreError,
-    LocalStorageFull or Cancelled. A failed run leaves no visible snapshot in the store.
+    If every member fails, raises NoUsableMember, or the member's error if there is only one.
     """
     return _SnapshotRun(request, dependencies, hooks, dependencies.context.clock.monotonic()).run()
 
 
 @dataclass(slots=True)
 class _SnapshotRun:
-    """The state of one `take_snapshot` call."""
-
     request: TakeSnapshotRequest
     dependencies: TakeSnapshotDependencies
     hooks: SnapshotHooks
@@ -244,7 +238,6 @@ class _SnapshotRun:
         return self.dependencies.context.clock.monotonic() - started
 
     def _gather_companions(self) -> GatheredFiles | None:
-        """Collect the companion files and warn about missing ones. Return None if none are configured."""
         if self.dependencies.companions is None:
             return None
         started = self.dependencies.context.clock.monotonic()
@@ -319,9 +312,6 @@ class _SnapshotRun:
         return SnapshotAttempt(self.dependencies, hooks, snapshot_id, candidate, live).run()
 
     def _inspect_database(self, plain: Path) -> None:
-        """Record the database's expectations, confirm prefix ownership, run the caller's hook and test the key
-        files.
-        """
         cluster = self.dependencies.archive.cluster
         self.expects = find_expectations(plain, cluster=cluster, login=None, context=self.dependencies.context)
         if self.claim is not None:
@@ -335,7 +325,6 @@ class _SnapshotRun:
             )
 
     def _compare_members(self, received: ReceivedSnapshot, live: LiveCluster) -> None:
-        """Find errors in the database's stored member list, and warn about their effect on an upgrade."""
         source = received.source
         stored = received.status.stored_members(own_id=source.status.member_id or None)
         if live.member_list is None:
@@ -516,7 +505,6 @@ class _SnapshotRun:
         )
 
     def _expectations(self) -> Expectations | None:
-        """Return the environment that the snapshot needs after a restore, or None if it is unknown."""
         if self.companion_files is None:
             return self.expects
         # Imported here so that a snapshot without companion files does not load the node models.

@@ -37,10 +37,7 @@ def prepare_undelete(archive: Archive) -> UndeletePlan | None:
 
 
 def undelete(archive: Archive, plan: UndeletePlan) -> None:
-    """Remove the delete markers of the objects in the plan.
-
-    Raises StoreError or Cancelled. To resume after a failure, create a new plan, which lists the remaining objects.
-    """
+    """Remove the planned delete markers. To resume after a failure, create a new plan."""
     bucket = archive.store
     if not isinstance(bucket, BucketStore):
         raise TypeError("delete markers exist only in buckets")
@@ -56,10 +53,7 @@ def undelete(archive: Archive, plan: UndeletePlan) -> None:
 
 
 def _raise_if_still_hidden(archive: Archive, bucket: BucketStore, plan: UndeletePlan) -> None:
-    """Check that the delete markers are gone.
-
-    SeaweedFS 4.48 reports success when asked to remove a marker with the version ID "null", but keeps the marker.
-    """
+    """SeaweedFS 4.48 reports success when asked to remove a marker with the version ID "null", but keeps the marker."""
     planned_keys = {hidden.key for hidden in plan.objects}
     remaining = [hidden.key for hidden in bucket.list_hidden(archive.layout.root) if hidden.key in planned_keys]
     if remaining:

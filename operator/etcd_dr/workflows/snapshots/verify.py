@@ -1,13 +1,10 @@
 """Verifies a stored snapshot and records the results.
 
-- `stored` always runs. It reads the complete object and compares its digest with the manifest.
-- `intact` runs if the object can be decrypted. The same pass decodes it to a scratch file, and the digest, the
-  checksum, every page and the statistics in the manifest are checked.
-- `consistent` runs if live members still have the snapshot's revision. Compaction usually rules this out for old
-  snapshots.
+The `stored` level always runs. `intact` runs if the object can be decrypted, and `consistent` runs if live members have
+not compacted the snapshot's revision.
 
-A level that cannot run, for example because of a wrong key, is reported as skipped and does not count as damage. Damage
-is reported in the result instead of being raised. An unreachable store gives an inconclusive result.
+A level that cannot run is reported as skipped and does not count as damage. Damage is reported instead of raised. An
+unreachable store gives an inconclusive result.
 """
 
 from __future__ import annotations
@@ -52,8 +49,6 @@ _SAME_IN_FILE_AND_MANIFEST = ("revision", "compact_revision", "status_hash", "li
 
 
 class VerifyDependencies(KeyFileDependencies, Protocol):
-    """Dependencies for verifying a stored snapshot."""
-
     @property
     def etcd(self) -> EtcdConnector | None: ...
 
@@ -69,8 +64,6 @@ class VerifyDependencies(KeyFileDependencies, Protocol):
 
 @dataclass(frozen=True, slots=True)
 class SkippedVerification:
-    """A verification level that was requested but could not run."""
-
     level: VerificationLevel
     code: str
     reason: str
@@ -78,14 +71,10 @@ class SkippedVerification:
 
 @dataclass(frozen=True, slots=True)
 class VerifyOutcome:
-    """The result of verifying a snapshot.
+    """The result of verifying a snapshot. `snapshot` includes the new verifications.
 
-    Attributes:
-        snapshot: The snapshot, including the new verifications.
-        store_error: The error if the verifications could not be stored.
-        companions: The integrity check of the companion files, or None if the snapshot has none.
-        key_files: How many values the API server's encryption keys decrypt. If the snapshot could not be opened,
-            these results come from the manifest.
+    `companions` is None if the snapshot has no companion files. `key_files` comes from the manifest if the snapshot
+    could not be opened.
     """
 
     snapshot: Snapshot
@@ -100,7 +89,6 @@ class VerifyOutcome:
 
     @property
     def store_error_message(self) -> str | None:
-        """The error message if the verifications could not be stored, or None otherwise."""
         return str(self.store_error) if self.store_error is not None else None
 
     @property
@@ -121,11 +109,7 @@ class VerifyOutcome:
 def verify_snapshot(
     snapshot: Snapshot, *, up_to: VerificationLevel, dependencies: VerifyDependencies, record: bool = True
 ) -> VerifyOutcome:
-    """Verify a snapshot up to the given level (`stored`, `intact` or `consistent`).
-
-    If `record` is set, conclusive results are written to the store, and a failed write is reported in the outcome.
-    Raises LocalStorageFull, ConfigError or Cancelled.
-    """
+    """Verify a snapshot. If `record` is set, store the conclusive results and report a failed write in the outcome."""
     return _VerificationRun(snapshot, up_to, dependencies).run(record=record)
 
 
@@ -169,7 +153,6 @@ class _VerificationRun:
         return self.snapshot.manifest
 
     def _decode_and_verify(self) -> None:
-        """Decode the snapshot to a scratch file and verify it. If it cannot be decoded, check only the stored bytes."""
         dependencies = self.dependencies
         manifest = self.manifest
         with dependencies.scratch.create(expected_bytes=manifest.database.size_bytes) as scratch:
@@ -231,7 +214,6 @@ class _VerificationRun:
         )
 
     def _verify_intact(self, file: PlainFile, decoded: DecodedSnapshot) -> DatabaseStatus | None:
-        """Add the `intact` verification. Return the database's status if it passed, or None otherwise."""
         trailer_verified = self.manifest.trailer_digest is None
         verification, status = verify_intact(file, trailer_verified=trailer_verified, context=self.dependencies.context)
         problem = decoded.problem(self.manifest)
@@ -283,7 +265,6 @@ class _VerificationRun:
         self.verifications.append(verification)
 
     def _skip_higher_levels(self, error: EtcdDrError) -> None:
-        """Mark the requested levels above `stored` as skipped because of `error`."""
         levels = [
             level for level in VerificationLevel if VerificationLevel.INTACT.rank <= level.rank <= self.up_to.rank
         ]

@@ -13,5 +13,4 @@ _POOL = DescriptorPool()
 
 
 def Default() -> DescriptorPool:  # noqa: N802 - name required by the generated code
-    """Return the private descriptor pool."""
     return _POOL

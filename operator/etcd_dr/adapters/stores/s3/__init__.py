@@ -55,10 +55,6 @@ _ACCESS_DENIED_CODES = {"AccessDenied", "Forbidden", "403"}
 
 
 def _is_listing_unavailable(error: StoreError) -> bool:
-    """Return whether a list request failed because it is unsupported or not permitted.
-
-    Returns False for invalid credentials and for a missing bucket.
-    """
     if isinstance(error, StoreDenied):
         return error.context.get("code") in _ACCESS_DENIED_CODES
     is_unsupported = isinstance(error, StoreMisconfigured) and error.context.get("status") in UNSUPPORTED_STATUSES
@@ -66,13 +62,11 @@ def _is_listing_unavailable(error: StoreError) -> bool:
 
 
 def _is_unsupported(error: StoreError) -> bool:
-    """Return whether the store does not implement the request, or has no such configuration."""
     is_rejected = error.context.get("status") in {404, *UNSUPPORTED_STATUSES}
     return is_rejected and not isinstance(error, StoreDenied) and error.context.get("code") != "NoSuchBucket"
 
 
 def _expires_noncurrent_versions(rules: Sequence[Mapping[str, Any]], folder: str) -> bool:
-    """Return whether a lifecycle rule expires all noncurrent versions in `folder`, regardless of tags or size."""
     for rule in rules:
         rule_filter = rule.get("Filter", {})
         prefix = rule_filter.get("Prefix", rule.get("Prefix", ""))
@@ -91,11 +85,7 @@ def _folder_names(pages: Iterator[S3Response], prefix: str) -> Iterator[str]:
 
 
 class S3ObjectStore(S3BucketWriter):
-    """An object store backed by an S3 bucket.
-
-    The constructor reads the configured credential, key and CA files, and raises ConfigError if any is unusable. It
-    does not connect to the store.
-    """
+    """An object store backed by an S3 bucket. The constructor validates the configured files but does not connect."""
 
     signatures: Signatures = NO_SIGNATURES
     _has_lock: bool | None = None
@@ -293,11 +283,7 @@ class S3ObjectStore(S3BucketWriter):
         )
 
     def unfinished_uploads(self, prefix: str) -> Iterator[UnfinishedUpload]:
-        """Yield the incomplete multipart uploads under `prefix`.
-
-        If listing uploads is unsupported or not permitted, a warning is logged once and nothing is yielded, so that
-        snapshot deletion can continue.
-        """
+        """Yield incomplete uploads. If they cannot be listed, warn once so that snapshot deletion can continue."""
         pages = self._paginate(
             "list_multipart_uploads",
             validate_prefix(prefix, store=self.url()),
@@ -327,10 +313,7 @@ class S3ObjectStore(S3BucketWriter):
     def _paginate(
         self, operation: str, prefix: str, token_fields: Mapping[str, str], **parameters: Any
     ) -> Iterator[S3Response]:
-        """Yield each page of a paginated list operation.
-
-        `token_fields` maps each pagination parameter to the response field that contains its next value.
-        """
+        """Yield each page. `token_fields` maps pagination parameters to the response fields with their next values."""
         tokens: dict[str, Any] = {}
         while True:
             page = self.call(operation, Prefix=prefix, **parameters, **tokens)
@@ -366,10 +349,7 @@ class S3ObjectStore(S3BucketWriter):
             )
 
     def _has_object_lock(self) -> bool:
-        """Return whether the bucket has Object Lock enabled. The result is cached.
-
-        If access is denied, Object Lock is assumed to be enabled only if the store configuration uses it.
-        """
+        """Query Object Lock once. If access is denied, rely on the store configuration."""
         with self._mutex:
             if self._has_lock is None:
                 try:

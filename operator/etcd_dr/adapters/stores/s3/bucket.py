@@ -66,9 +66,7 @@ _FAIL_FAST_SECONDS = 3.0
 S3Parameters = dict[str, Any]
 T = TypeVar("T")
 CHECKSUM_ALGORITHMS = ("crc32c", "md5", "none")
-"""Checksum algorithms in order of preference."""
 UNSUPPORTED_STATUSES = {400, 405, 501}
-"""HTTP status codes that stores return for unsupported headers or requests."""
 S3Response = Mapping[str, Any]
 WRITE_ID_KEY = "etcd-dr-write"
 """Metadata key for a random write ID, which shows whether a write succeeded if its response was lost."""
@@ -84,11 +82,7 @@ _MAX_RESUMES_WITHOUT_PROGRESS = 2
 
 @dataclass(frozen=True, slots=True)
 class RetryPolicy:
-    """Timeouts and retry limits for an S3 request.
-
-    `idle_timeout_seconds` applies to each attempt. `budget_seconds` limits the total time of all attempts, and is None
-    if there is no limit.
-    """
+    """Timeouts and retry limits for an S3 request. `budget_seconds`, if set, limits the total time of all attempts."""
 
     idle_timeout_seconds: float
     attempts: int
@@ -96,37 +90,28 @@ class RetryPolicy:
 
     @classmethod
     def for_calls(cls, section: S3Section) -> RetryPolicy:
-        """Return the policy for short requests, such as listings and metadata reads."""
         budget = section.call_timeout.total_seconds()
         idle_timeout = min(section.read_timeout.total_seconds(), budget / _ATTEMPTS_PER_CALL_TIMEOUT)
         return cls(idle_timeout, section.attempts, budget)
 
     @classmethod
     def for_transfers(cls, section: S3Section) -> RetryPolicy:
-        """Return the policy for uploads and snapshot downloads."""
         return cls(section.read_timeout.total_seconds(), section.attempts)
 
     def during_outage(self) -> RetryPolicy:
-        """Return a copy with fewer attempts, for use while the store is known to be down."""
         return replace(self, attempts=min(self.attempts, _ATTEMPTS_DURING_OUTAGE))
 
     def fail_fast(self) -> RetryPolicy:
-        """Return a copy with a short time limit, for an endpoint that has never accepted a connection."""
         return replace(self, budget_seconds=min(self.budget_seconds or _FAIL_FAST_SECONDS, _FAIL_FAST_SECONDS))
 
     def attempt_timeout(self, *, elapsed_seconds: float) -> float:
-        """Return the idle timeout for an attempt that starts `elapsed_seconds` after the first attempt."""
         if self.budget_seconds is None:
             return self.idle_timeout_seconds
         minimum = self.budget_seconds * _LAST_ATTEMPT_BUDGET_FRACTION
         return min(self.idle_timeout_seconds, max(self.budget_seconds - elapsed_seconds, minimum))
 
     def retry_delay(self, attempt: int, *, elapsed_seconds: float, last_attempt_seconds: float) -> float | None:
-        """Return the delay in seconds before the next attempt, or None to stop retrying.
-
-        `elapsed_seconds` includes all attempts and delays so far. The next attempt is assumed to take
-        `last_attempt_seconds`, and the delay is shortened so that it fits within the budget.
-        """
+        """Return the delay in seconds, shortened so that another attempt fits the budget, or None to stop retrying."""
         if attempt >= self.attempts:
             return None
         pause = min(_INITIAL_DELAY_SECONDS * _BACKOFF_FACTOR ** (attempt - 1), _MAX_DELAY_SECONDS)
@@ -141,10 +126,9 @@ class RetryPolicy:
 
 
 class ChecksumNegotiator:
-    """Selects the checksum algorithm for uploads to a bucket. This class is thread-safe.
+    """Selects the checksum algorithm for uploads, unless one is configured. This class is thread-safe.
 
-    An explicitly configured algorithm is always used. Otherwise, CRC32C is preferred because the store saves it with
-    the object. Some stores, such as Backblaze B2, reject CRC32C, so the fallbacks are MD5 and then no checksum.
+    CRC32C is preferred because the store saves it with the object, but some stores, such as Backblaze B2, reject it.
     """
 
     def __init__(self, section: S3Section, *, events: EventSink) -> None:
@@ -189,7 +173,6 @@ class ChecksumNegotiator:
 
 
 def checksum_parameters(body: bytes | bytearray, algorithm: str) -> S3Parameters:
-    """Return the request parameters that contain the checksum of `body`."""
     match algorithm:
         case "crc32c":
             return {"ChecksumCRC32C": base64.b64encode(crc32c.crc32c(body).to_bytes(4, "big")).decode()}
@@ -203,8 +186,7 @@ def checksum_parameters(body: bytes | bytearray, algorithm: str) -> S3Parameters
 class S3Bucket:
     """A thread-safe client for one S3 bucket.
 
-    `pause` sleeps between retries and, by default, is interrupted by `cancellation`. Set `is_awaited` for interactive
-    commands, which should fail quickly if the endpoint address is wrong.
+    Set `is_awaited` for interactive commands, which should fail quickly if the endpoint address is wrong.
     """
 
     def __init__(
@@ -230,10 +212,8 @@ class S3Bucket:
         self._cancellation = cancellation or CancellationSwitch()
         self._pause = pause or CancellablePause(self._cancellation)
         self._should_fail_fast = is_awaited
-        """True if the command is interactive and the endpoint has not yet accepted a connection."""
         self._is_known_to_exist = False
         self._is_in_outage = False
-        """True if an outage exhausted a request's retries and the store has not responded since."""
         self.call_policy = RetryPolicy.for_calls(section)
         self.transfer_policy = RetryPolicy.for_transfers(section)
         self._current_attempt = threading.local()
@@ -254,9 +234,8 @@ class S3Bucket:
     def _retry_with_default_region(
         self, operation: str, key: str, parameters: S3Parameters, *, first_error: StoreError
     ) -> S3Response:
-        """Retry a request with the default signing region, and keep that region unless it is also rejected.
-
-        EKS pods always have an AWS region in their environment, but Cloudflare R2 and Garage reject AWS regions.
+        """Retry with the default region, because EKS pods inherit an AWS region that Cloudflare R2 and Garage
+        reject.
         """
         previous_client = self._client
         self._is_region_inherited = False
@@ -285,10 +264,7 @@ class S3Bucket:
         is_abandoned: Callable[[], bool] = lambda: False,
         **parameters: Any,
     ) -> S3Response:
-        """Call the boto3 client method `operation` with retries, and return its response.
-
-        The default `retry_policy` depends on whether the operation is part of an upload. Retries stop as soon as
-        `is_abandoned` returns True.
+        """Call the boto3 client method `operation` with retries.
 
         Raises Cancelled if cancellation interrupts a retry delay. Cleanup requests that are sent after cancellation get
         one attempt and raise their own errors.
@@ -355,7 +331,6 @@ class S3Bucket:
 
     @contextmanager
     def translate_errors(self, operation: str, *, key: str = "") -> Iterator[None]:
-        """Convert library exceptions raised in the `with` block to StoreError."""
         try:
             yield
         except LIBRARY_ERRORS as error:
@@ -376,10 +351,7 @@ class S3Bucket:
             raise
 
     def presign(self, key: str, *, seconds: int) -> PresignedUrl:
-        """Create a presigned download URL without contacting the store.
-
-        The URL expires after `seconds` or when the credentials expire, whichever comes first.
-        """
+        """Create a download URL that expires after `seconds`, or earlier if the credentials expire."""
         if self.sse_c_parameters:
             raise StoreError(
                 "cannot use a presigned URL with SSE-C: this would expose the encryption key for all snapshots",
@@ -415,7 +387,6 @@ class S3Bucket:
         return parameters
 
     def encryption_parameters(self) -> S3Parameters:
-        """Return the server-side encryption parameters for a new object."""
         if self.section.sse in (None, "customer"):
             return dict(self.sse_c_parameters)
         key_id = self.section.sse_kms_key_id
@@ -466,10 +437,9 @@ def entry_from_head(key: str, response: S3Response) -> StoreEntry:
 
 
 class S3ObjectReader:
-    """Downloads an object, and resumes the download if the connection fails.
+    """Downloads an object, and resumes if the connection fails.
 
-    Resumed requests use If-Match to detect a replaced object. A truncated download always raises an error. `is_large`
-    selects the retry policy for snapshot data. It is safe to call `close` at any time and more than once.
+    A replaced object or a truncated download always raises an error. `close` is safe to call at any time.
     """
 
     def __init__(self, bucket: S3Bucket, key: str, *, is_large: bool, version_id: str | None = None) -> None:
@@ -483,7 +453,6 @@ class S3ObjectReader:
         self._position = 0
 
     def chunks(self) -> Iterator[bytes]:
-        """Yield all bytes in chunks of up to 1 MiB."""
         failures = 0
         while self._position < self.size_bytes:
             try:

@@ -49,10 +49,7 @@ _MODEL_LOADER = ServiceModelLoader()
 
 
 def open_session(section: S3Section) -> Any:
-    """Create the boto3 session for a bucket.
-
-    botocore reads only AWS_DEFAULT_REGION. This function gives precedence to AWS_REGION, as other AWS tools do.
-    """
+    """Create a session that prefers AWS_REGION, as other AWS tools do. botocore reads only AWS_DEFAULT_REGION."""
     if uses_credential_files(section):
         session = botocore.session.Session()
         session.register_component("credential_provider", CredentialResolver([FileCredentials(section)]))
@@ -66,10 +63,7 @@ def open_session(section: S3Section) -> Any:
 
 
 def parse_time(text: Any) -> datetime:
-    """Parse a timestamp in an S3 response.
-
-    The two common formats have a fast path, because botocore's generic parser takes a third of a listing's time.
-    """
+    """Parse common timestamp formats directly, because botocore's parser takes a third of a listing's time."""
     with suppress(ValueError):
         if str(text).endswith("Z"):
             return datetime.fromisoformat(text)
@@ -105,16 +99,10 @@ def _parse_listing_contents(
 
 
 def is_region_inherited(session: Any, section: S3Section) -> bool:
-    """Return whether a custom endpoint inherits a region from the AWS environment, which it may not support."""
     return bool(section.endpoint) and not section.region and session.region_name not in (None, DEFAULT_SIGNING_REGION)
 
 
 def build_client(session: Any, section: S3Section, *, inherit_region: bool = True) -> Any:
-    """Create an S3 client with retries disabled.
-
-    If `section` has no region, the session's region is used. Set `inherit_region` to False to disable this fallback for
-    a custom endpoint. Raises ConfigError if the CA bundle is unusable. Errors from boto3 are not translated.
-    """
     region = section.region or (session.region_name if inherit_region or not section.endpoint else None)
     s3: dict[str, object] = {"addressing_style": _addressing_style(section)}
     if section.checksums != "none" and not (section.endpoint or "").startswith("http://"):

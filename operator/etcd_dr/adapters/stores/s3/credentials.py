@@ -35,9 +35,8 @@ _Keys = tuple[str, str, str | None]
 
 
 class FileCredentials(Credentials):  # type: ignore[misc]  # botocore has no type annotations
-    """Credentials that are reloaded, if necessary, each time botocore signs a request.
-
-    The object also acts as the session's only credential provider, so the environment cannot override the files.
+    """Reloadable credentials that are also the session's only provider, so the environment cannot override the
+    files.
     """
 
     METHOD = CANONICAL_NAME = "etcd-dr-files"
@@ -139,7 +138,6 @@ def _read_single_value(path: Path) -> str:
 
 
 def _read_profile(path: Path, profile: str) -> dict[str, str]:
-    """Return the settings of `profile`, or the settings outside any section if the file has no such profile."""
     parser = configparser.RawConfigParser(default_section="\0", strict=False)
     # configparser would append an indented line to the previous value.
     lines = [re.sub(r"^\s*(export\s+)?", "", line) for line in as_utf8(path.read_bytes()).decode().splitlines()]
@@ -156,7 +154,6 @@ def _read_profile(path: Path, profile: str) -> dict[str, str]:
 
 
 def _unquote(value: str) -> str:
-    """Strip quotes and a trailing comment. As in a shell, a `#` inside a word does not start a comment."""
     if quoted := _QUOTED_VALUE.fullmatch(value):
         return quoted[2]
     return _COMMENT.sub("", value).strip()

@@ -1,10 +1,7 @@
 """Translate S3 error responses and botocore exceptions to store errors with hints.
 
-A response is classified by its S3 error code, or else by its HTTP status. An exception is classified by its nearest
-base class in the table. A test checks all botocore and urllib3 exception classes, to detect new ones after an upgrade.
-
-The resulting error includes the store's message, error code, status and request ID. Hints use the AWS CLI, so that
-users can check the store independently of etcd-dr.
+A response is classified by its S3 error code, or else by its HTTP status. Hints use the AWS CLI, so that users can
+check the store independently of etcd-dr.
 """
 
 from __future__ import annotations
@@ -49,9 +46,7 @@ LIBRARY_ERRORS = (ClientError, BotoCoreError, ResponseParserError, HTTPError, HT
 _TLS_NETWORK_MESSAGES = ("EOF occurred", "timed out")
 """Messages that identify a TLS error as a network failure. Certificate errors have the same exception class."""
 _TUNNEL_REJECTED = "Tunnel connection failed: 40"
-"""The start of the http.client error message when a proxy rejects CONNECT with status 403 or 407."""
 _LOCK_KEYWORDS = re.compile(r"object lock|\bworm\b|retention|legal hold|\blocked\b|\bimmutable\b", re.IGNORECASE)
-"""Keywords that indicate a lock in the error message of a failed delete request."""
 _RESOURCE_NAMES = re.compile(r"arn:\S+|\w+:\w+|'[^']*'|\"[^\"]*\"|\S*/\S*")
 """Resource and permission names to ignore when searching for lock keywords, such as `arn:aws:s3:::locked-backups`."""
 _LOCKED_UNTIL = re.compile(r"until (\d{4}-\d\d-\d\dT\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|[+-]\d\d:\d\d))")
@@ -82,10 +77,9 @@ _BUCKET_IN_HOST_HINT = (
 
 @dataclass(frozen=True, slots=True)
 class S3ErrorMapping:
-    """Maps a group of S3 failures to an error type, message and hint.
+    """Maps a group of S3 failures to an error type, a message template and a hint template.
 
-    `codes` lists S3 error codes and HTTP statuses, and `exception_names` lists exception classes. Both are separated by
-    whitespace. `message` and `next_step` are format strings whose placeholders are filled in by `translate_error`.
+    `codes` (S3 codes or HTTP statuses) and `exception_names` are whitespace-separated lists.
     """
 
     error_type: type[StoreError]
@@ -398,7 +392,6 @@ _IAM_ACTIONS = {
     "get_bucket_versioning": "s3:GetBucketVersioning",
     "get_bucket_lifecycle_configuration": "s3:GetLifecycleConfiguration",
 }
-"""The IAM action that each boto3 operation requires."""
 _MESSAGE_PATTERNS = (
     (re.compile(r"virtual[- ]?(host|style)", re.IGNORECASE), "SecondLevelDomainForbidden"),
     (
@@ -423,7 +416,6 @@ _MESSAGE_PATTERNS = (
 
 
 def translate_error(error: BaseException, *, section: S3Section, operation: str, key: str, now: datetime) -> StoreError:
-    """Convert one of the `LIBRARY_ERRORS` to a StoreError. `now` is the local time, used to report clock skew."""
     action = _IAM_ACTIONS.get(operation, "")
     placeholders = {
         "action": action or "the request",
@@ -461,7 +453,6 @@ def translate_error(error: BaseException, *, section: S3Section, operation: str,
 
 
 def _configuration_hint(mapping: S3ErrorMapping, *, section: S3Section, operation: str) -> str:
-    """Return an additional hint if the store configuration suggests a cause, or an empty string."""
     if mapping is BY_CODE["AccessDenied"] and operation in _CREATE_OPERATIONS and section.sse in (None, "customer"):
         return _ENCRYPTION_REQUIRED_HINT if section.sse is None else _SSE_C_BLOCKED_HINT
     if mapping is BY_CODE["NoSuchBucket"] and _base_endpoint(section) != section.endpoint:
@@ -471,7 +462,6 @@ def _configuration_hint(mapping: S3ErrorMapping, *, section: S3Section, operatio
 
 
 def _base_endpoint(section: S3Section) -> str | None:
-    """Return the endpoint URL without its path or a bucket name prefix in the hostname."""
     scheme, separator, address = (section.endpoint or "").partition("://")
     return scheme + separator + address.partition("/")[0].removeprefix(f"{section.bucket}.") or None
 
@@ -479,7 +469,6 @@ def _base_endpoint(section: S3Section) -> str | None:
 def _classify_response(
     error: ClientError, *, operation: str, is_bucket_request: bool, now: datetime
 ) -> tuple[S3ErrorMapping, dict[str, str], S3ErrorContext]:
-    """Return the error mapping, placeholder values and error context for an S3 error response."""
     details = error.response.get("Error", {})
     meta = error.response.get("ResponseMetadata", {})
     headers = {str(name).lower(): str(value) for name, value in (meta.get("HTTPHeaders") or {}).items()}
@@ -517,7 +506,6 @@ def _classify_response(
 
 
 def _classify_exception(error: BaseException) -> tuple[S3ErrorMapping, dict[str, str], S3ErrorContext]:
-    """Return the error mapping, placeholder values and error context for a client-side exception."""
     name = type(error).__name__
     reason = _shorten_to_one_line(error) or name
     if isinstance(error, ProxyConnectionError):  # the default message omits the proxy's response
@@ -539,10 +527,6 @@ def _classify_exception(error: BaseException) -> tuple[S3ErrorMapping, dict[str,
 
 
 def _diagnose_config_file(path: Path, reason: str) -> tuple[str, dict[str, str]]:
-    """Return the reason that botocore cannot parse a file, and the placeholder values for the hint.
-
-    The most common cause is a text encoding from Windows.
-    """
     file = shlex.quote(str(path))
     try:
         with path.open("rb") as stream:
@@ -562,7 +546,6 @@ def _diagnose_config_file(path: Path, reason: str) -> tuple[str, dict[str, str]]
 
 
 def find_exception_mapping(exception_type: type[BaseException]) -> S3ErrorMapping | None:
-    """Return the error mapping for the exception class or its nearest listed base class, or None."""
     return next((BY_CLASS[base.__name__] for base in exception_type.__mro__ if base.__name__ in BY_CLASS), None)
 
 
@@ -571,7 +554,6 @@ def _shorten_to_one_line(text: object) -> str:
 
 
 def _describe_clock_skew(date: str | None, *, now: datetime) -> str | None:
-    """Describe the clock skew based on the response's Date header, or return None if the header is unusable."""
     try:
         seconds = (now - parsedate_to_datetime(date or "")).total_seconds()
     except (TypeError, ValueError):

@@ -99,7 +99,6 @@ def _unacknowledged_bytes(sock: socket.socket) -> int:
 
 
 def make_pool_classes(*, idle_timeout_seconds: float, trust_system_cas: bool) -> dict[str, type]:
-    """Return the connection pool class for each URL scheme."""
 
     def make_pool_class(pool_base: type, *connection_bases: type) -> type:
         connection_class = type(
@@ -115,14 +114,11 @@ def make_pool_classes(*, idle_timeout_seconds: float, trust_system_cas: bool) ->
 
 
 class _EnvironmentProxies(ProxyConfiguration):  # type: ignore[misc]  # botocore has no type annotations
-    """A botocore proxy configuration that evaluates the proxy environment variables for each URL."""
-
     def proxy_url_for(self, url: str) -> str | None:
         return proxy_for(url)
 
 
 def configure_transport(client: Any, section: S3Section) -> None:
-    """Install this module's connection classes and proxy selection in a new boto3 client."""
     http_session = client._endpoint.http_session  # noqa: SLF001
     # `_verify` is a path if the store configuration, the AWS profile or the environment specifies a CA bundle.
     uses_default_bundle = http_session._verify is True  # noqa: SLF001

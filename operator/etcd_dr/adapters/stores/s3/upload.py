@@ -42,7 +42,6 @@ MAX_PARTS = 10_000
 _INITIAL_SIZE_PARTS = 5_000
 _PARTS_PER_DOUBLING = 500
 SendPart = Callable[[int, bytearray], S3Parameters]
-"""A function that uploads a numbered part and returns its entry for the CompleteMultipartUpload request."""
 _ABORT_GRACE_SECONDS = 0.7
 """Time to wait for in-flight parts before aborting an upload.
 
@@ -86,12 +85,10 @@ class PartSender:
         self._in_flight[self._executor.submit(self._send, number, body)] = body
 
     def acquire_buffer(self, size_bytes: int) -> bytearray:
-        """Return a reusable buffer of the given size, or an empty buffer if none is available."""
         self._free_buffers = [spare for spare in self._free_buffers if len(spare) == size_bytes]
         return self._free_buffers.pop() if self._free_buffers else bytearray()
 
     def finish(self) -> list[S3Parameters]:
-        """Wait for all parts to finish, and return their entries sorted by part number."""
         while self._in_flight:
             self._collect(timeout=None)
         self._executor.shutdown()
@@ -99,7 +96,6 @@ class PartSender:
         return sorted(self._sent, key=lambda part: int(part["PartNumber"]))
 
     def stop(self, *, grace_seconds: float) -> None:
-        """Cancel queued parts, and wait up to `grace_seconds` for the parts in flight."""
         self._executor.shutdown(wait=False, cancel_futures=True)
         wait(self._in_flight, timeout=grace_seconds)
         self._in_flight.clear()
@@ -124,7 +120,6 @@ class S3Upload:
         self._size_bytes = 0
         self._sender: PartSender | None = None
         self._upload_id = ""
-        """The multipart upload ID, or an empty string if no multipart upload is in progress."""
         self._write_id = ""
         self._is_closed = False
 
@@ -218,7 +213,6 @@ class S3Upload:
         return self._store.checksums.send(send)
 
     def _complete(self, parts: Sequence[S3Parameters]) -> StoreEntry:
-        """Complete the upload without overwriting an existing object, and verify the stored size."""
         condition = self._store.prepare_conditional_write(self._key, is_multipart=True)
         try:
             self._request_completion(parts, condition)

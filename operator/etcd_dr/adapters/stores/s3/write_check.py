@@ -17,7 +17,6 @@ _BODY = b"etcd-dr write check\n"
 
 
 def check_writable(bucket: S3Bucket, key: str) -> None:
-    """Start an upload to `key`, send one small part, and abort the upload. Raises StoreError."""
     call = partial(bucket.call, key=key, retry_policy=bucket.call_policy)
     settings = bucket.creation_parameters(write_id="write-check")
 

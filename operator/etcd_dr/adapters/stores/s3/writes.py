@@ -96,20 +96,16 @@ class S3BucketWriter(S3Bucket):
         return validate_key(key, store=self.url(), allow_empty_segments=self._allow_empty_segments)
 
     def conditional_writes(self) -> ConditionalWriteSupport:
-        """Return the store's support for conditional writes, probing it on first use.
-
-        Raises StoreError if the probe fails. In that case, the next call probes again.
-        """
+        """Probe the store's support for conditional writes on first use. A failed probe is not cached."""
         with self._mutex:
             if self._probe_result is None:
                 self._probe_result = self._probe()
             return self._probe_result
 
     def prepare_conditional_write(self, key: str, *, is_multipart: bool = False) -> S3Parameters:
-        """Return the request parameters for a put-if-absent write to `key`.
+        """Return put-if-absent parameters.
 
-        If the store might not enforce the condition, this method first checks the key and raises ObjectExists if it is
-        in use.
+        If the store might ignore them, first raise ObjectExists if `key` is in use.
         """
         support = self.conditional_writes()
         if is_multipart or support is not ConditionalWriteSupport.SUPPORTED:
@@ -140,16 +136,11 @@ class S3BucketWriter(S3Bucket):
         )
 
     def prepare_new_object(self) -> tuple[str, S3Parameters]:
-        """Return a new write ID and the request parameters for creating an object with that ID."""
         write_id = self._tokens.token()
         return write_id, self.creation_parameters(write_id=write_id)
 
     def put(self, key: str, body: bytes | bytearray, *, if_absent: bool) -> StoreEntry:
-        """Write an object in a single request.
-
-        Raises ObjectExists if `if_absent` is set and the key is in use. Otherwise, raises ObjectLocked if a lock
-        protects the existing object.
-        """
+        """Write an object in a single request. Raises ObjectExists or ObjectLocked."""
         self._validate_key(key)
         condition = self.prepare_conditional_write(key) if if_absent else {}
         write_id, parameters = self.prepare_new_object()
@@ -201,10 +192,7 @@ class S3BucketWriter(S3Bucket):
         return ConditionalWriteSupport.IGNORED
 
     def _remove_probe(self, key: str, versions: Sequence[str | None]) -> None:
-        """Delete the probe object, ignoring errors such as a retention lock or a missing permission.
-
-        If deleting a version is denied, the object is hidden with a delete marker instead.
-        """
+        """Delete or hide the probe object, ignoring errors."""
         for version in versions:
             version_parameters: S3Parameters = {"VersionId": version} if version else {}
             try:

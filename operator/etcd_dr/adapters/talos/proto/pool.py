@@ -12,5 +12,4 @@ _POOL = DescriptorPool()
 
 
 def Default() -> DescriptorPool:  # noqa: N802 - the name that generated modules call
-    """Return the private pool."""
     return _POOL

@@ -203,10 +203,7 @@ def _quorum_evidence(quorum: Quorum) -> dict[str, EvidenceValue]:
 
 
 def _voter_statuses(check: ClusterCheck) -> list[MemberStatus]:
-    """Return the statuses of the voting members.
-
-    Learners are excluded because they never start an election, so they keep reporting the last leader indefinitely.
-    """
+    """Exclude learners, which never start an election and so keep reporting the last leader indefinitely."""
     return [status for _, status in check.view.statuses if not status.is_learner]
 
 
@@ -309,10 +306,7 @@ def leader_changes(check: ClusterCheck) -> Iterator[RuleMatch]:
 
 
 def _count_leader_changes(check: ClusterCheck, endpoint: EndpointObservation) -> float:
-    """Return the number of leader changes that the member saw in the last hour, or 0 if it is unknown.
-
-    If the member's metrics are unavailable, the increase in its raft term is used instead.
-    """
+    """Return the member's leader changes in the last hour, or 0 if unknown."""
     oldest = check.oldest_within(endpoint, _HOUR_SECONDS)
     if oldest is None:
         return 0
@@ -391,10 +385,7 @@ def unexpected_id(check: ClusterCheck) -> Iterator[RuleMatch]:
     )
 )
 def foreign_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Report endpoints that belong to another cluster.
-
-    The rule reports nothing if the correct cluster is ambiguous, for example if two clusters have the same size.
-    """
+    """Report endpoints of another cluster, unless the correct cluster is ambiguous."""
     if check.view.cluster_id is None or not check.view.is_certain:
         return
     for endpoint in check.view.foreign:
@@ -451,7 +442,6 @@ def duplicate_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
     )
 )
 def load_balanced_endpoint(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Report endpoints that reach several members through a load balancer, a Kubernetes Service or round-robin DNS."""
     for endpoint, status in check.view.statuses:
         if endpoint.is_configured and endpoint.other_members:
             responding = sum(row.observation is not None for row in check.view.listed)
@@ -599,7 +589,6 @@ def _have_diverged(left: EndpointObservation, right: EndpointObservation) -> boo
 
 
 def _had_diverged(check: ClusterCheck, pair: set[int]) -> bool:
-    """Return whether the two members had also diverged in the previous health check."""
     endpoints = check.history[-1].endpoints if check.history else ()
     before = {
         endpoint.latest_status.member_id: endpoint

@@ -62,12 +62,10 @@ class _ObservedCertificate:
 
 
 def all_certificates(observation: Observation, view: ClusterView) -> tuple[Certificate, ...]:
-    """Return the distinct member, client and CA certificates, in that order."""
     return tuple(observed.certificate for observed in _collect_certificates(observation, view))
 
 
 def _collect_certificates(observation: Observation, view: ClusterView) -> Iterable[_ObservedCertificate]:
-    """Return the distinct certificates. A certificate shared by several members is attributed to the first member."""
     presented = [(endpoint.http.certificate.value, view.label_of(endpoint)) for endpoint in observation.endpoints]
     presented += [(peer.certificate.value, view.label(peer.member_id)) for peer in observation.peer_certificates]
     local = observation.local_certificates.value or ()
@@ -157,7 +155,6 @@ def validity(check: ClusterCheck) -> Iterator[RuleMatch]:
 
 
 def _expiry_thresholds(check: ClusterCheck, certificate: Certificate) -> tuple[timedelta, timedelta]:
-    """Return the warning and critical thresholds for the certificate's remaining validity."""
     thresholds = check.thresholds
     warning = thresholds.certificate_warning_days
     critical = thresholds.certificate_critical_days

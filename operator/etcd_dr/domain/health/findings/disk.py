@@ -31,7 +31,6 @@ from etcd_dr.hints import ShellCommand, hint
 MEASURE_AGAIN_HINT = hint(
     "To measure the current value, monitor the cluster for a minute:", ShellCommand("etcd-dr health --watch")
 )
-"""The first step to suggest if a measurement covers the entire time since etcd started."""
 
 _MIN_WINDOW_SECONDS = 10.0  # A shorter window with few samples does not show that the latency has recovered.
 _MIN_SLOW_SAMPLES = 2
@@ -69,10 +68,8 @@ def measure_latency(
     *,
     min_samples: float,
 ) -> Latency:
-    """Return the samples that a member's histogram gained since an earlier reading of the same process.
-
-    If there is no earlier reading, or it is too recent to provide `min_samples`, return all samples since the process
-    started. The result is empty if the member's metrics are unavailable.
+    """Return the samples since an earlier reading or, if that reading is missing or too recent, since the process
+    started.
     """
     metrics = endpoint.http.metrics.value
     if metrics is None:
@@ -159,13 +156,11 @@ def nospace_hint(check: ClusterCheck) -> str:
 
 
 def _defragment_command(check: ClusterCheck, endpoint: EndpointObservation) -> str:
-    """Return etcd-dr's defragmentation command, or the platform's command if the cluster has no fault tolerance."""
     tolerates_failure = (check.quorum.voters or 0) >= MIN_FAULT_TOLERANT_VOTERS
     return "etcd-dr members defragment" if tolerates_failure else check.commands.defragment(endpoint.endpoint)
 
 
 def _is_full_of_live_data(endpoint: EndpointObservation, status: MemberStatus) -> bool:
-    """Return whether most of the quota is in use even though the history is fully compacted."""
     quota = quota_bytes(endpoint)
     metrics = endpoint.http.metrics.value
     in_use = status.db_in_use_bytes
@@ -250,10 +245,6 @@ def growing(check: ClusterCheck, endpoint: EndpointObservation, status: MemberSt
 
 
 def needs_defragmentation(check: ClusterCheck, endpoint: EndpointObservation, status: MemberStatus) -> bool:
-    """Return whether the member's database is fragmented.
-
-    If the quota is unknown and a NOSPACE alarm is active, the current file size is used as the quota.
-    """
     quota = quota_bytes(endpoint) or check.thresholds.assumed_quota_bytes
     if not quota and any(alarm.kind == "NOSPACE" for alarm in active_alarms(check.view)):
         quota = status.db_size_bytes

@@ -82,7 +82,6 @@ _RULE_MODULES: Mapping[type, Sequence[ModuleType]] = {
 
 
 def _find_rules(subject: type, modules: Sequence[ModuleType]) -> list[Rule]:
-    """Return the rules in `modules` that apply to `subject`, in definition order."""
     rules: list[Rule] = []
     for module in modules:
         rules += [value for value in vars(module).values() if isinstance(value, Rule)]
@@ -97,10 +96,7 @@ _STORE_RULES = _find_rules(ClusterCheck, (store,))
 
 
 def finding_codes(*subjects: type) -> dict[str, FindingCode]:
-    """Return the finding codes for the given subject types, keyed by name.
-
-    Without arguments, return all codes, including retired codes.
-    """
+    """Return the finding codes for the subject types. Without arguments, return all codes, including retired codes."""
     codes: dict[str, FindingCode] = {}
     for subject in subjects or RULES:
         for rule in RULES[subject]:
@@ -133,7 +129,6 @@ def evaluate(subject: ClusterCheck | HostsObservation | TalosObservation | Upgra
 
 
 def should_recheck(findings: Iterable[Finding]) -> bool:
-    """Return whether any actionable finding may be transient, so that the check is worth repeating in a few seconds."""
     codes = finding_codes(ClusterCheck)
     return any(
         codes[finding.code].may_be_transient and finding.severity.rank > Severity.INFO.rank for finding in findings
@@ -141,7 +136,6 @@ def should_recheck(findings: Iterable[Finding]) -> bool:
 
 
 def build_health_report(check: ClusterCheck, *, cluster: str) -> HealthReport:
-    """Evaluate a health check and return its report."""
     observation = check.observation
     return HealthReport(
         cluster=cluster,
@@ -182,10 +176,7 @@ _SUPERSEDED_BY: Mapping[str, Collection[str]] = {
 def with_health_check(
     observation: TalosObservation, check: ClusterCheck, findings: tuple[Finding, ...]
 ) -> TalosObservation:
-    """Return a copy of the Talos observation that includes the responses and findings of a health check.
-
-    This avoids querying etcd a second time during the node inspection.
-    """
+    """Add the results of a health check, so that the node inspection does not query etcd again."""
     endpoints = {endpoint.endpoint.removeprefix("talos://"): endpoint for endpoint in check.observation.endpoints}
 
     def with_responses(node: TalosReport) -> TalosReport:
@@ -213,7 +204,6 @@ def with_health_check(
 
 
 def drop_superseded(observation: TalosObservation, node_findings: Sequence[Finding]) -> Iterable[Finding]:
-    """Yield the health check findings that are not superseded by one of `node_findings`."""
     for finding in observation.health:
         superseding_codes = _SUPERSEDED_BY.get(finding.code, ())
         matching_members = {None, _node_for_finding(observation, finding)}
@@ -227,7 +217,6 @@ def drop_superseded(observation: TalosObservation, node_findings: Sequence[Findi
 
 
 def _node_for_finding(observation: TalosObservation, finding: Finding) -> str:
-    """Return the address of the node that the finding refers to, or an empty string if no node matches."""
     member = next((candidate for candidate in observation.membership if candidate.label == finding.member), None)
     node = observation.node_of(member) if member is not None else None
     if node is None:
@@ -241,7 +230,6 @@ _FATAL_LOG_CAUSES = {cause.name for cause in CAUSES if cause.severity == "critic
 
 
 def unreachable_members(report: HealthReport) -> Mapping[str, Finding]:
-    """Return the findings for unreachable members whose logs may show the cause, keyed by endpoint."""
     return {
         str(finding.evidence["endpoint"]): finding
         for finding in report.findings
@@ -253,10 +241,7 @@ def unreachable_members(report: HealthReport) -> Mapping[str, Finding]:
 
 
 def with_log_causes(report: HealthReport, observation: HostsObservation | TalosObservation) -> HealthReport:
-    """Return a copy of the report in which each unreachable member's finding includes the first cause from its log.
-
-    The cause extends the existing finding, which keeps its code, instead of being reported as a second problem.
-    """
+    """Add the first cause from each unreachable member's log to its finding, which keeps its code."""
     causes: dict[str | None, Finding] = {}
     for finding in evaluate(observation):
         if finding.code in _FATAL_LOG_CAUSES:

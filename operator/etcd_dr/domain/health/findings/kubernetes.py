@@ -442,11 +442,7 @@ def controller_log_causes(observation: TalosObservation, node: TalosReport) -> I
 
 
 def _active_log_lines(cause: LogCause, observation: TalosObservation, node: TalosReport) -> Sequence[str]:
-    """Return the log lines that show that `cause` is still present.
-
-    The controller log and the kubelet log are evaluated separately, because a problem that is resolved in one log may
-    continue in the other.
-    """
+    """Evaluate the controller and kubelet logs separately, because a problem may be resolved in only one of them."""
     read_at = _node_time(observation, node)
     since = (_kubelet_started_at(node) if cause.applies_while_running else None) or _EARLIEST_TIME
     kubernetes = observation.kubernetes.value
@@ -462,10 +458,6 @@ def _active_log_lines(cause: LogCause, observation: TalosObservation, node: Talo
 
 
 def _find_recent_phrase(observation: TalosObservation, node: TalosReport, phrases: Sequence[str]) -> str:
-    """Return the first of `phrases` to appear in the node's recent logs, or an empty string.
-
-    Lines from before the kubelet started are ignored.
-    """
     log = _log_lines_since(
         observation,
         node,
@@ -506,7 +498,6 @@ def _kubelet_never_started(node: TalosReport) -> bool:
 
 
 def _is_starting(observation: TalosObservation, node: TalosReport) -> bool:
-    """Return whether the kubelet service entered its current state within the startup grace period."""
     service = node.service("kubelet")
     newest = service.latest_event.at if service is not None and service.latest_event is not None else None
     started_at = _kubelet_started_at(node) or newest
@@ -640,14 +631,12 @@ def node_missing(observation: TalosObservation) -> Iterator[RuleMatch]:
 
 
 def _machine_specs(observation: TalosObservation) -> dict[str, Mapping[str, Any]]:
-    """Return the specs of the Talos cluster members, keyed by hostname."""
     rows = next((node.cluster_members.value for node in observation.nodes if node.cluster_members.value), ())
     specs = [mapping_or_empty(row.spec) for row in rows]
     return {str(spec["hostname"]): spec for spec in specs if spec.get("hostname")}
 
 
 def _address_of(observation: TalosObservation, name: str) -> str:
-    """Return the address that identifies the node in findings, or `name` if the node was not inspected."""
     for machine, spec in _machine_specs(observation).items():
         if machine.partition(".")[0] == name.partition(".")[0]:
             addresses = set(map(str, items_or_empty(spec.get("addresses"))))

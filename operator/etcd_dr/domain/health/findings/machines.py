@@ -29,10 +29,7 @@ from etcd_dr.hints import ShellCommand, hint
     )
 )
 def clock_skew(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Report clock skew between this machine and the members.
-
-    If the members' clocks agree with each other, the rule reports the local clock as wrong.
-    """
+    """Report clock skew. If the members agree with each other, the local clock counts as wrong."""
     thresholds = check.thresholds
     commands = hint(ShellCommand("timedatectl"), ShellCommand("chronyc tracking"))
     readings = [
@@ -286,8 +283,6 @@ def machine_stage(_: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]
 
 @dataclass(frozen=True, slots=True)
 class _DataIntegrityBug:
-    """A known bug in released etcd versions. `reference` identifies the upstream issue or fix."""
-
     affects: Callable[[EtcdVersion], bool]
     severity: Severity
     description: str

@@ -63,10 +63,7 @@ def fences(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
     )
 )
 def old_data_directories(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    """Report old data directories left by recoveries, but only if the current data is intact.
-
-    Otherwise, the old directories may hold the last copy of the data, so the rule must not suggest deleting them.
-    """
+    """Report old data directories only if the current data is intact. Otherwise, they may hold the last copy."""
     data = node.data
     if data is not None and data.is_complete and not data.damage and (directories := data.moved_by_recoveries):
         yield RuleMatch(
@@ -145,10 +142,8 @@ def etcd_missing(observation: HostsObservation, node: NodeReport) -> Iterator[Ru
 
 
 def _restore_manifest_hint(observation: HostsObservation, node: NodeReport, moved_manifest: str) -> str:
-    """Return a hint for restoring the etcd manifest of a member that still has its data.
-
-    `moved_manifest` is the path of a manifest found elsewhere on the node, or an empty string. The hint avoids `kubeadm
-    init phase etcd`, which always writes the manifest for the first member of a new cluster.
+    """The hint avoids `kubeadm init phase etcd`, which always writes the manifest for the first member of a new
+    cluster.
     """
     path = f"{node.manifests_dir}/etcd.yaml"
     if moved_manifest:
@@ -208,10 +203,7 @@ def _rejoin_hint(observation: HostsObservation, node: NodeReport) -> str:
     )
 )
 def duplicate_manifests(_: HostsObservation, node: NodeReport) -> Iterator[RuleMatch]:
-    """Report pods that are defined by more than one manifest.
-
-    The kubelet's file source loads every file whose name does not start with a dot, regardless of its extension.
-    """
+    """The kubelet loads every file whose name does not start with a dot, regardless of its extension."""
     manifests = node.manifests.value or ()
     for pod, copies in sorted(Counter(manifest.pod for manifest in manifests if manifest.pod).items()):
         if copies > 1:
@@ -420,10 +412,7 @@ def flags(observation: HostsObservation, node: NodeReport) -> Iterator[RuleMatch
 
 
 def _find_inconsistency(etcd: LaunchConfig) -> str:
-    """Describe an inconsistency in the bootstrap flags, or return an empty string if they are consistent.
-
-    etcd validates these flags only if it has no data (embed/config.go, PeerURLsMapAndToken).
-    """
+    """etcd validates the bootstrap flags only if it has no data (embed/config.go, PeerURLsMapAndToken)."""
     members = etcd.initial_members
     if not members:
         return ""

@@ -74,10 +74,7 @@ def describe_downgrade(target: str, *, running: EtcdVersion | None, commands: Pl
 
 
 def _prevents_restart(target: str, running: EtcdVersion) -> bool:
-    """Return whether the unfinished downgrade prevents members from restarting.
-
-    etcd 3.5 accepts a downgrade to 3.4 but cannot complete it. A downgrade from 3.6 to 3.5 is supported.
-    """
+    """etcd 3.5 accepts a downgrade to 3.4 but cannot complete it. A downgrade from 3.6 to 3.5 is supported."""
     return running.major_minor < (3, 6) and (parse_minor(target) or (0, 0)) < running.major_minor
 
 
@@ -101,11 +98,7 @@ def unfinished_downgrade_before_upgrade(upgrade: UpgradeFacts) -> Iterator[RuleM
 
 @rule.cluster(_UNFINISHED_DOWNGRADE)
 def unfinished_downgrade(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Report an unfinished downgrade.
-
-    etcd 3.6 and later include the downgrade in the member status. For older versions, the rule uses the newest
-    snapshot.
-    """
+    """Before etcd 3.6, the member status omits the downgrade, so this rule uses the newest snapshot."""
     running = check.view.lowest_version
     newest = check.snapshots.newest if check.snapshots is not None else None
     target = next((status.downgrade_to for _, status in check.view.statuses if status.downgrade_to), None)
@@ -229,7 +222,6 @@ def stale_records_before_upgrade(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
 
 @rule.hosts(_REMOVED, _LEARNER)
 def stale_records_on_nodes(observation: HostsObservation) -> Iterator[RuleMatch]:
-    """Report incorrect member records in the nodes' databases, unless the health check already reported them."""
     reported_codes = {finding.code for finding in observation.health}
     for node in observation.nodes:
         running = EtcdVersion.parse(node.etcd_version or "") if node.etcd is not None else None
@@ -268,10 +260,7 @@ def stale_records_in_snapshot(check: ClusterCheck) -> Iterator[RuleMatch]:
 
 
 def is_from_cluster(check: ClusterCheck, snapshot: Manifest) -> bool:
-    """Return whether the snapshot was taken from the checked cluster.
-
-    Talos does not report a cluster ID, so Talos snapshots are matched by their members.
-    """
+    """Talos does not report a cluster ID, so its snapshots are matched by their members."""
     if snapshot.source.kind == "talos":
         return check.has_members_of(snapshot)
     return check.view.cluster_id is not None and snapshot.source.cluster_id == format_etcd_id(check.view.cluster_id)

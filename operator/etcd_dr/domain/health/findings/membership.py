@@ -86,7 +86,6 @@ def lists_differ(check: ClusterCheck, endpoint: EndpointObservation, _: MemberSt
 
 
 def _describe_members(members: MemberList) -> dict[tuple[int, bool, tuple[str, ...]], str]:
-    """Return a description of each member, keyed by the fields that must match across member lists."""
     return {
         (member.id, member.is_learner, tuple(sorted(member.peer_urls))): (
             f"{member.label} ({'learner' if member.is_learner else 'voter'}, {comma_separated(member.peer_urls)})"
@@ -255,7 +254,6 @@ _WITNESS_DESCRIPTIONS = {
 
 
 def _learner_since(check: ClusterCheck, member_id: int) -> datetime:
-    """Return the time of the earliest health check since which the member has continuously been a learner."""
     since = check.now
     for earlier in reversed(check.history):
         lists = [endpoint.members.value for endpoint in earlier.endpoints if endpoint.members.value is not None]
@@ -443,7 +441,6 @@ def member_count(observation: TalosObservation) -> Iterator[RuleMatch]:
     )
 )
 def talos_members_without_nodes(observation: TalosObservation) -> Iterator[RuleMatch]:
-    """Report members whose address matches no control plane node, usually because a node was replaced or moved."""
     discovered = [mapping_or_empty(row.spec) for node in observation.nodes for row in node.cluster_members.value or ()]
     if not discovered:
         return
@@ -587,8 +584,5 @@ def talos_address_changed(observation: TalosObservation, node: TalosReport) -> I
 
 
 def _format_member(member: Member) -> str:
-    """Return the member's name and ID.
-
-    The ID is needed to remove the member, and the name may be empty after a reboot.
-    """
+    """Include the ID, because removal requires it and the name may be empty after a reboot."""
     return f"{member.name or 'unnamed'} ({format_etcd_id(member.id)})"

@@ -153,10 +153,6 @@ _COPY_OPEN_DATABASE = "for f in /proc/[0-9]*/fd/*; do case $(readlink $f) in *sn
 def adapt_to_pods(
     findings: Iterable[Finding], report: StatefulSetReport, nodes: Sequence[NodeReport] = ()
 ) -> Iterator[Finding]:
-    """Yield the findings that apply to pods, with hints rewritten for this StatefulSet.
-
-    `nodes` holds the results of inspecting the pods, if `doctor` has done so.
-    """
     findings = tuple(findings)
     explained = {finding.member for finding in findings if finding.code.startswith("pod.")}
     if any(finding.code == "statefulset.missing" for finding in findings):
@@ -231,7 +227,6 @@ def _hint_commands(report: StatefulSetReport, node: NodeReport, finding: Finding
 
 
 def _show_certificate(report: StatefulSetReport, path: str) -> str:
-    """Return a command that prints the certificate at `path`, or an empty string if the file is not from a Secret."""
     if report.statefulset is None or (mount := report.statefulset.mount_for_path(path)) is None:
         return ""
     volumes = report.statefulset.template["spec"].get("volumes") or ()

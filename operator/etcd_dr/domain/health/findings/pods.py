@@ -317,7 +317,6 @@ def pod_states(observation: StatefulSetObservation, statefulset: StatefulSet) ->
 
 
 def _diagnose_pod(report: StatefulSetReport, name: str, *, now: datetime) -> RuleMatch | None:
-    """Return the reason why the pod is not running etcd, or None if the Kubernetes API shows no problem."""
     pod = report.pods.get(name)
     describe = report.kubectl("describe", "pod", name)
     if pod is None:

@@ -150,7 +150,6 @@ def _describe_unreachable(
 
 
 def _peer_certificate_problem(check: ClusterCheck, member_id: int) -> str:
-    """Return why the other members would reject this member's peer certificate, or an empty string."""
     certificates = {
         peer.member_id: peer.certificate.value for peer in check.observation.peer_certificates if peer.certificate.value
     }
@@ -283,10 +282,7 @@ def _response_times(*results: ProbeResult[Any]) -> list[float]:
     )
 )
 def not_ready(check: ClusterCheck, endpoint: EndpointObservation, _: MemberStatus) -> Iterator[RuleMatch]:
-    """Report a member that is not ready although the cluster has quorum.
-
-    Without quorum, no member is ready, and a single `quorum.*` finding covers all of them.
-    """
+    """Skip this rule without quorum, because a single `quorum.*` finding then covers all members."""
     health = endpoint.http.health.value
     ready = endpoint.http.ready.value
     failed = ready.failed if ready and not ready.is_passed else ()
@@ -334,10 +330,8 @@ def access_denied(_: ClusterCheck, endpoint: EndpointObservation, __: MemberStat
     )
 )
 def metrics_unreadable(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Report members whose /metrics endpoint could not be read.
-
-    etcd may serve metrics at a different address, often only on localhost (--listen-client-http-urls,
-    --listen-metrics-urls).
+    """etcd may serve metrics at another address, often only on localhost (`--listen-client-http-urls`,
+    `--listen-metrics-urls`).
     """
     without_metrics = [endpoint for endpoint, _ in check.view.statuses if endpoint.http.metrics.failure]
     if without_metrics:
@@ -359,7 +353,6 @@ def metrics_unreadable(check: ClusterCheck) -> Iterator[RuleMatch]:
 
 
 def with_metrics_urls(observation: HostsObservation, finding: Finding) -> Finding:
-    """Rewrite the hint of a `metrics.unread` finding to use the nodes' metrics URLs. Other findings are unchanged."""
     if finding.code != "metrics.unread":
         return finding
     commands = []
@@ -414,10 +407,8 @@ def peer_disconnected(check: ClusterCheck, endpoint: EndpointObservation, _: Mem
     )
 )
 def peer_slow(check: ClusterCheck) -> Iterator[RuleMatch]:
-    """Report slow network links between members.
-
-    Each link is measured from both ends. To avoid duplicates, the links are grouped into one finding for the member
-    with the most slow peers, and this is repeated for the remaining links.
+    """Report slow links, grouped by the member with the most slow peers, because each link is measured from both
+    ends.
     """
     links = [link for endpoint in check.view.reachable for link in _find_slow_links(check, endpoint)]
     while links:
@@ -445,8 +436,6 @@ def peer_slow(check: ClusterCheck) -> Iterator[RuleMatch]:
 
 
 class _SlowLink(NamedTuple):
-    """A slow network link between two members. `members` holds the labels of the source and the destination."""
-
     members: tuple[str, str]
     p99: float
     samples: float
@@ -454,10 +443,8 @@ class _SlowLink(NamedTuple):
 
 
 def _find_slow_links(check: ClusterCheck, endpoint: EndpointObservation) -> Iterator[_SlowLink]:
-    """Yield the slow links from this member to its peers.
-
-    etcd measures each link only twice a minute. Shortly after startup, a single outlier would determine the 99th
-    percentile, so the median is used instead.
+    """Use the median shortly after startup. etcd measures each link only twice a minute, so one outlier would determine
+    the 99th percentile.
     """
     metrics = endpoint.http.metrics.value
     thresholds = check.thresholds
@@ -674,7 +661,6 @@ def talos_unreachable(observation: TalosObservation, node: TalosReport) -> Itera
     )
 )
 def talos_role(observation: TalosObservation) -> Iterator[RuleMatch]:
-    """Report an insufficient Talos role once for all nodes. The end of the report lists the skipped checks."""
     failures = (node.services.failure for node in observation.nodes)
     denied = next((failure for failure in failures if failure is not None and failure.code == "etcd.denied"), None)
     if denied is not None:

@@ -80,7 +80,6 @@ class StatefulSetObservation:
     snapshots: SnapshotFacts | None = None
 
     def snapshot_revision_before(self, timestamp: datetime) -> int | None:
-        """Return the revision of the last snapshot taken before `timestamp`, or None if there is no such snapshot."""
         snapshots = self.snapshots.catalog.snapshots if self.snapshots else ()
         return next(
             (snapshot.summary.revision for snapshot in reversed(snapshots) if snapshot.taken_at < timestamp), None
@@ -159,27 +158,27 @@ def _statefulset_calls(
 
 
 cluster = rule_decorator(ClusterCheck)
-"""Declares a rule that runs once per health check. The rule function takes `(check)`."""
+"""Calls the rule with `(check)` once per health check."""
 member = rule_decorator(ClusterCheck, _member_calls)
-"""Declares a rule that runs for each responding member. The rule function takes `(check, endpoint, status)`."""
+"""Calls the rule with `(check, endpoint, status)` for each responding member."""
 store = rule_decorator((ClusterCheck, ControlPlaneObservation), _store_calls)
-"""Declares a snapshot store rule for both `health` and `doctor`. The rule function takes `(facts, now)`."""
+"""Calls the rule with `(facts, now)` in both `health` and `doctor`."""
 pods_api = rule_decorator((ClusterCheck, HostsObservation), _pods_api_calls)
-"""Declares a rule that runs even if the StatefulSet query failed. The rule function takes `(report, failure)`."""
+"""Calls the rule with `(report, failure)`, even if the StatefulSet query failed."""
 statefulset = rule_decorator((ClusterCheck, HostsObservation), _statefulset_calls)
-"""Declares a rule that runs if the StatefulSet exists. The rule function takes `(observation, statefulset)`."""
+"""Calls the rule with `(observation, statefulset)` if the StatefulSet exists."""
 nodes = rule_decorator(ControlPlaneObservation)
-"""Declares a `doctor` rule that runs once on any platform. The rule function takes `(observation)`."""
+"""Calls a `doctor` rule with `(observation)` on any platform."""
 hosts = rule_decorator(HostsObservation)
-"""Declares a `doctor` rule that runs once on platforms other than Talos. The rule function takes `(observation)`."""
+"""Calls a `doctor` rule with `(observation)`, except on Talos."""
 host = rule_decorator(HostsObservation, _host_calls)
-"""Declares a `doctor` rule that runs for each non-Talos node. The rule function takes `(observation, node)`."""
+"""Calls a `doctor` rule with `(observation, node)` for each non-Talos node."""
 talos = rule_decorator(TalosObservation)
-"""Declares a `doctor` rule that runs once for a Talos cluster. The rule function takes `(observation)`."""
+"""Calls a `doctor` rule with `(observation)` on Talos."""
 talos_node = rule_decorator(TalosObservation, _talos_node_calls)
-"""Declares a rule that runs for each Talos control plane node. The rule function takes `(observation, node)`."""
+"""Calls the rule with `(observation, node)` for each Talos control plane node."""
 talos_machine = rule_decorator(TalosObservation, _talos_machine_calls)
-"""Declares a rule that runs for each Talos node, including workers. The rule function takes `(observation, node)`."""
+"""Calls the rule with `(observation, node)` for each Talos node, including workers."""
 
 
 def comma_separated(values: Iterable[object]) -> str:
@@ -187,4 +186,3 @@ def comma_separated(values: Iterable[object]) -> str:
 
 
 upgrade_rule = rule_decorator(UpgradeFacts)
-"""The decorator that defines a rule for a planned upgrade."""

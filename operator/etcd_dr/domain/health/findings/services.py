@@ -41,14 +41,10 @@ _CRASH_LOOP_ATTEMPTS = 2
 _NEVER_VOTES = "member.never_votes"
 """This finding supersedes `log.learner`, because it also explains that the learner cannot be promoted."""
 MAX_LINE_LENGTH = 600
-"""The maximum length of a log line in evidence.
-
-It is generous because client-go prints the full URL before the error.
-"""
+"""The limit is generous because client-go prints the full URL before the error."""
 
 
 def describe_log_cause(cause: LogCause, lines: Sequence[str], next_step: str, *, summary: str = "") -> RuleMatch:
-    """Return a match for a cause found in a log, with the last matching line as evidence."""
     evidence: dict[str, EvidenceValue] = {"line": collapse_whitespace(lines[-1])[:MAX_LINE_LENGTH], "lines": len(lines)}
     return RuleMatch(
         summary or f"the etcd log shows that {cause.summary}", next_step, evidence=evidence, code=cause.name
@@ -76,7 +72,6 @@ def etcd_log_causes(observation: HostsObservation, node: NodeReport) -> Iterator
 def _find_causes(
     log: Sequence[str], ignored: Collection[str], *, read_at: datetime, is_stable: bool
 ) -> Iterator[tuple[LogCause, Sequence[str]]]:
-    """Yield each cause found in the log together with its matching lines, except for the causes in `ignored`."""
     for cause in CAUSES:
         applies = cause.name not in ignored and (cause.applies_while_running or not is_stable)
         if applies and (lines := cause.matching_lines(log, read_at=read_at, is_running=is_stable)):
@@ -122,13 +117,11 @@ def _hint_commands(observation: HostsObservation, node: NodeReport) -> dict[str,
 
 
 def _on_node(node: NodeReport, lines: str) -> str:
-    """Wrap each line of `lines` in a command that runs it on the node."""
     return "\n".join(map(node.command, lines.split("\n")))
 
 
 @rule.talos_node(*CAUSES)
 def talos_etcd_log_causes(observation: TalosObservation, node: TalosReport) -> Iterator[RuleMatch]:
-    """Report the causes found in the log of an unhealthy etcd service on Talos."""
     service = node.service("etcd")
     if service is None or service.is_healthy:
         return
@@ -378,10 +371,9 @@ _STAGE_PHRASES = (
 
 
 def _preparation_stage(observation: TalosObservation, node: TalosReport) -> tuple[_PreparationStage, str]:
-    """Return the current preparation stage of the etcd service and the log line that shows it.
+    """Return the etcd service's preparation stage and the log line that shows it.
 
-    If the log tail no longer includes the start of the preparation, the time of the latest service event is used
-    instead. Lines about the kubelet image, which Talos pulls at the same time, are ignored.
+    Lines about the kubelet image, which Talos pulls at the same time, are ignored.
     """
     _, start_marker, rest = (node.machined_log.value or "").rpartition(_PREPARATION_MARKER)
     log: Sequence[str] = rest.splitlines()
@@ -561,10 +553,7 @@ def service_unhealthy(observation: TalosObservation, node: TalosReport) -> Itera
 
 
 def _last_error(log: Sequence[str], read_at: datetime) -> str:
-    """Return the error from etcd's last fatal or error log line, or an empty string.
-
-    Errors from long before the end of the log are ignored, because they are unrelated to the crash.
-    """
+    """Return etcd's last logged error, ignoring old errors because they are unrelated to the crash."""
     last_logged_at = last_log_time(log, read_at=read_at)
     log = lines_since(log, last_logged_at - _LAST_ERROR_WINDOW, read_at=read_at) if last_logged_at is not None else log
     lines = [line for line in log if '"level":"fatal"' in line or '"level":"error"' in line]
@@ -715,5 +704,4 @@ def not_joined(observation: TalosObservation, node: TalosReport) -> Iterator[Rul
 
 
 def _last_line(log: Iterable[str]) -> str:
-    """Return the last non-blank log line, truncated for use in a summary."""
     return next((collapse_whitespace(line)[:200] for line in reversed(tuple(log)) if line.strip()), "")

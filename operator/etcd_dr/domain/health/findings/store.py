@@ -1,10 +1,10 @@
-"""Rules for the snapshot store: snapshots, drills, objectives, the change log, signatures and external backups.
+"""Rules for the snapshot store.
 
 Most rules wrap an evaluation from another domain package, so that all commands report the same result. Only verified
 snapshots count as backups.
 
-`doctor` also runs the store rules. If it does not run a health check, it reports `backup.store`, `backup.none` and
-`backup.old` instead of `store.unreachable`, `snapshot.never` and `snapshot.stale`.
+Without a health check, `doctor` reports `backup.store`, `backup.none` and `backup.old` instead of `store.unreachable`,
+`snapshot.never` and `snapshot.stale`.
 """
 
 from __future__ import annotations

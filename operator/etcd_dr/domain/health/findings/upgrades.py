@@ -1,7 +1,6 @@
-"""Rules that check whether the cluster is ready for a planned upgrade.
+"""Rules that check whether the cluster is ready for an upgrade.
 
-The upgrade rules for the members' data files are in member_files.py. `ORDERED_RULES` lists the rules from both modules
-in the order in which their findings must be fixed.
+`ORDERED_RULES` lists these rules and those in member_files.py in the order in which their findings must be fixed.
 """
 
 from __future__ import annotations
@@ -142,8 +141,6 @@ etcd 3.5.32 only adds an `etcdutl check v2store` that also reads the WAL.
 
 @dataclass(frozen=True, slots=True)
 class _TargetReleaseBug:
-    """A bug that affects all patch releases of `minor` before `fixed_in_patch`."""
-
     minor: MinorVersion
     fixed_in_patch: int
     severity: Severity
@@ -208,10 +205,6 @@ def patch_release(upgrade: UpgradeFacts) -> Iterator[RuleMatch]:
 
 
 def _describe_outdated_release(upgrade: UpgradeFacts, required: EtcdVersion, first_fixed: EtcdVersion) -> RuleMatch:
-    """Describe a running release that is older than etcd's upgrade guide requires.
-
-    If the Kubernetes distribution does not ship the required release, the hint recommends `first_fixed` instead.
-    """
     minor = format_minor(required.major_minor)
     commands = upgrade.platform
     is_available = commands.supports_any_etcd_version or format_releases_with(required, commands.distribution)
