@@ -315,7 +315,7 @@ def test_person_is_asked_to_which_moment_a_living_cluster_goes_back(world: Recor
     asked: list[PlanOptions] = []
 
     class Conversation:
-        completed = staticmethod(HintCompleter().complete)
+        complete_commands = staticmethod(HintCompleter().complete)
 
         def assess(self, choice: RecoveryChoice) -> RecoveryOverview:
             asked.append(choice.options)
