@@ -63,7 +63,7 @@ class Api(SetDocuments):
         self.pods["etcd-0"]["status"]["conditions"] = [{"type": "Ready", "status": "True"}]
 
     def crash(self) -> None:
-        self.make_pod("etcd-0", items={"reason": "CrashLoopBackOff"})
+        self.make_pod("etcd-0", waiting={"reason": "CrashLoopBackOff"})
 
     def said(self, **more: Any) -> EtcdInPods:
         pods = {"statefulset": "shop/etcd", "kubeconfig": self.directory / "kubeconfig"}

@@ -60,7 +60,7 @@ DAMAGED = [
     *(widget(odd=value) for value in (b"\xff", 1 << 70, float("nan"), cbor2.CBORTag(99, 1))),
     widget(size=1)[:-1],
     # Each list has the one before it twice: 2^30 values in some hundred bytes.
-    widget(merge=[cbor2.CBORTag(28, [cbor2.CBORTag(29, each - 1)] * 2 if each else []) for each in range(30)]),
+    widget(grows=[cbor2.CBORTag(28, [cbor2.CBORTag(29, each - 1)] * 2 if each else []) for each in range(30)]),
     # A name becomes a part of a path, and would lead elsewhere.
     *(entry(kind, name=name)[1] for kind in ("Role", "ConfigMap") for name in (".", "..", "a/b", "a%2fb", "")),
 ]
