@@ -207,9 +207,11 @@ def _match_approximately(hashes: Words, targets: Words) -> Flags:
     slot_bits = np.uint64(min(24, max(16, len(targets).bit_length() + 3)))
     mask = (_TAG << slot_bits) - _TAG
     table = np.zeros(1 << int(slot_bits), dtype=np.bool_)
-    table[(targets >> _TAG) & mask] = True
-    matches: Flags = table[(hashes >> _TAG) & mask]
-    return matches
+    # numpy would copy unsigned indexes to convert them.
+    table[((targets >> _TAG) & mask).view(np.int64)] = True
+    slots = hashes >> _TAG
+    slots &= mask
+    return table.take(slots.view(np.int64))
 
 
 def _latest_record_indexes(hashes: Words) -> Ints:
